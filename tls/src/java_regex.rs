@@ -64,7 +64,9 @@ impl Pattern {
         replacement: &[Piece],
         all: bool,
     ) -> Result<String, TooManySteps> {
-        let (mut result, mut copied, mut from) = (String::new(), 0, 0);
+        let mut result = String::new();
+        let mut copied = 0;
+        let mut from = 0;
         while let Some(found) =
             self.anywhere.captures_from_pos(text, from).map_err(|_| TooManySteps)?
         {
@@ -89,7 +91,8 @@ impl Pattern {
     /// text, as in Kafka, unless the pattern has no groups at all. `None` if Java would fail when the rule applies.
     pub fn pieces(&self, replacement: &str) -> Option<Vec<Piece>> {
         let groups = self.anywhere.captures_len() - 1;
-        let (mut pieces, mut text) = (Vec::new(), String::new());
+        let mut pieces = Vec::new();
+        let mut text = String::new();
         let mut rest = replacement.chars();
         while let Some(c) = rest.next() {
             if c != '$' {
@@ -125,7 +128,9 @@ impl Pattern {
 /// A pattern of Java in the syntax of `fancy_regex`. Java's classes have ASCII characters only.
 fn translated(pattern: &str) -> String {
     let mut translated = String::with_capacity(pattern.len());
-    let (mut rest, mut brackets, mut dot) = (pattern, 0_usize, DOT);
+    let mut rest = pattern;
+    let mut brackets = 0_usize;
+    let mut dot = DOT;
     while let Some(c) = take_char(&mut rest) {
         match c {
             '\\' => translated += &escape(&mut rest),
@@ -161,7 +166,8 @@ fn sets_dot_all(flags: &str) -> bool {
 /// Translates what follows a backslash.
 fn escape(rest: &mut &str) -> String {
     let Some(c) = take_char(rest) else { return "\\".to_owned() };
-    let (class, negation) = (c.to_ascii_lowercase(), if c.is_ascii_uppercase() { "^" } else { "" });
+    let class = c.to_ascii_lowercase();
+    let negation = if c.is_ascii_uppercase() { "^" } else { "" };
     match class {
         'd' => format!("[{negation}0-9]"),
         'w' => format!("[{negation}0-9A-Za-z_]"),

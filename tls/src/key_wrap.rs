@@ -55,7 +55,8 @@ impl RsaKeyPair {
         if public.is_some_and(|file| !public_keys(file).any(|public| public.public_eq(&key))) {
             return Err(RsaKeyError::OtherPublicKey);
         }
-        let (pair, trial) = (Self(key), crypto::random());
+        let pair = Self(key);
+        let trial = crypto::random();
         let works = pair.encrypt(&trial).is_ok_and(|it| pair.unwrap_key(&it) == Some(trial));
         works.then_some(pair).ok_or(RsaKeyError::Refused)
     }

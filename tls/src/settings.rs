@@ -178,8 +178,8 @@ impl ServerTls {
         } else {
             WebPkiClientVerifier::no_client_auth()
         };
-        let (certificate_ends, names) =
-            (identities.preferred().ends, identities.preferred().names.clone());
+        let certificate_ends = identities.preferred().ends;
+        let names = identities.preferred().names.clone();
         let key = Arc::new(identities);
         // A resumed session has no certificates: the client's may have ended or have been revoked meanwhile.
         let sessions: Arc<dyn StoresServerSessions> = match mandatory {
@@ -202,7 +202,8 @@ impl ServerTls {
             }
             Ok(Arc::new(config))
         };
-        let (quick, config) = (with(hello::quick(&provider).into())?, with(provider)?);
+        let quick = with(hello::quick(&provider).into())?;
+        let config = with(provider)?;
         Ok(Self { config, quick, names, certificate_ends, list_ends, warnings })
     }
 
@@ -233,7 +234,8 @@ impl ClientTls {
             None | Some("https") => true,
             Some("") => false,
             Some(other) => {
-                let (value, choices) = (other.to_owned(), "https or an empty value".into());
+                let value = other.to_owned();
+                let choices = "https or an empty value".into();
                 let key = "ssl.endpoint.identification.algorithm";
                 return Err(SettingsError::Value { key, value, choices });
             }
@@ -324,7 +326,8 @@ impl Settings<'_> {
         role: Role,
         warnings: &mut Vec<String>,
     ) -> Result<Option<Identities>, SettingsError> {
-        let (location, inline) = ("ssl.keystore.location", "ssl.keystore.key");
+        let location = "ssl.keystore.location";
+        let inline = "ssl.keystore.key";
         let key_password = self.get("ssl.key.password");
         let chain = self.get("ssl.keystore.certificate.chain");
         let (key, found) = match (self.file(location)?, self.get(inline)) {
@@ -348,7 +351,8 @@ impl Settings<'_> {
             (None, None) => return Ok(None),
         };
         let failed = |error| SettingsError::Store { key, error };
-        let (mut usable, mut unusable) = (Vec::new(), Vec::new());
+        let mut usable = Vec::new();
+        let mut unusable = Vec::new();
         for found in found.map_err(failed)? {
             match Identity::new(found) {
                 Ok(identity) => usable.push(identity),
@@ -363,7 +367,8 @@ impl Settings<'_> {
 
     /// The truststore. `None` if none is set.
     fn trusted(&self, warnings: &mut Vec<String>) -> Result<Option<Trusted>, SettingsError> {
-        let (location, inline) = ("ssl.truststore.location", "ssl.truststore.certificates");
+        let location = "ssl.truststore.location";
+        let inline = "ssl.truststore.certificates";
         let (key, content) = match (self.file(location)?, self.get(inline)) {
             (Some(_), Some(_)) => return Err(SettingsError::Both(location, inline)),
             (Some(file), None) => {
@@ -409,7 +414,8 @@ fn choose<T>(
     all: impl IntoIterator<Item = (String, T)>,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<T>, SettingsError> {
-    let (mut found, mut names) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut names = Vec::new();
     for (name, item) in all {
         match wanted.iter().position(|wanted| *wanted == name) {
             Some(at) => found.push((at, item)),
@@ -417,7 +423,8 @@ fn choose<T>(
         }
     }
     if found.is_empty() {
-        let (value, choices) = (wanted.join(","), names.join(", "));
+        let value = wanted.join(",");
+        let choices = names.join(", ");
         return Err(SettingsError::Value { key, value, choices });
     }
     if found.len() < wanted.len() {
@@ -518,10 +525,12 @@ pub(crate) mod tests {
             config.client_auth_cert_resolver = Arc::new(identity);
             let client = ClientTls { config: Arc::new(config), ..client };
 
-            let (mut client, mut server) = (client.connect("localhost").unwrap(), server.accept());
+            let mut client = client.connect("localhost").unwrap();
+            let mut server = server.accept();
             let mut refused = None;
             for _ in 0..3 {
-                let (mut tls, mut plain) = (Vec::new(), Vec::new());
+                let mut tls = Vec::new();
+                let mut plain = Vec::new();
                 client.take_outgoing(&mut tls);
                 refused = refused.or(server.receive(&tls, &mut plain).err());
                 tls.clear();

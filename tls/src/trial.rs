@@ -10,9 +10,11 @@ impl ClientTls {
     /// Whether a client with these settings can connect to `server` by the name `host`. Otherwise the reason of the side
     /// that refuses the other.
     pub fn check(&self, server: &ServerTls, host: &str) -> Result<(), Refusal> {
-        let (mut client, mut server) = (self.connect(host)?, server.accept());
+        let mut client = self.connect(host)?;
+        let mut server = server.accept();
         for _ in 0..FLIGHTS {
-            let (mut bytes, mut plain) = (Vec::new(), Vec::new());
+            let mut bytes = Vec::new();
+            let mut plain = Vec::new();
             client.take_outgoing(&mut bytes);
             server.receive(&bytes, &mut plain)?;
             bytes.clear();

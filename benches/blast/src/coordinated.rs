@@ -26,7 +26,8 @@ const RETRIED: [i16; 5] = [14, 15, 16, 19, 51];
 
 /// Waits until the internal topic of this key type exists.
 pub fn await_coordinator(dialer: &Dialer, key_type: i8) -> Result<()> {
-    let (mut link, mut error) = (dialer.connect()?, 0);
+    let mut link = dialer.connect()?;
+    let mut error = 0;
     let find = request(10, 3, 1, |out| _ = out.string("blast").i8(key_type).tags());
     for _ in 0..600 {
         error = body(&link.ask(&find)?)?.i16()?;
@@ -101,7 +102,8 @@ impl Work for Transactions {
     }
 
     fn reply(&mut self, lane: usize, reply: &[u8]) -> Result<Counted> {
-        let (producer, mut counted) = (&mut self.producers[lane], Counted::default());
+        let producer = &mut self.producers[lane];
+        let mut counted = Counted::default();
         if producer.step == Step::Produce {
             if has_succeeded(produced(reply)?.1)? {
                 producer.step = Step::Commit;
@@ -147,8 +149,10 @@ impl Work for Members {
     fn next(&mut self, lane: usize) -> Option<Bytes> {
         const REBALANCE_TIMEOUT_MS: i32 = 300_000;
         const NULL: u64 = 0;
-        let (Target { topic, id: topic_id, .. }, member) = (&self.topic, &self.all[lane]);
-        let (group, id) = (format!("{topic}-{}", lane / self.group_size), format!("{lane:022}"));
+        let Target { topic, id: topic_id, .. } = &self.topic;
+        let member = &self.all[lane];
+        let group = format!("{topic}-{}", lane / self.group_size);
+        let id = format!("{lane:022}");
         let owned = member.owned.len() as u64 + 1;
         if member.commits {
             return Some(request(8, 9, 1, |out| {
@@ -178,7 +182,8 @@ impl Work for Members {
     }
 
     fn reply(&mut self, lane: usize, reply: &[u8]) -> Result<Counted> {
-        let (member, mut reader) = (&mut self.all[lane], body(reply)?);
+        let member = &mut self.all[lane];
+        let mut reader = body(reply)?;
         if !member.commits {
             if has_succeeded(reader.i16()?)? {
                 member.hear(reader)?;
@@ -187,7 +192,8 @@ impl Work for Members {
         }
         // The topic, and its first partition.
         _ = (reader.length()?, reader.bytes()?, reader.length()?, reader.i32()?);
-        (member.commits, member.offset) = (false, member.offset + 1);
+        member.commits = false;
+        member.offset += 1;
         Ok(Counted { records: has_succeeded(reader.i16()?)?.into(), ..Counted::default() })
     }
 }

@@ -113,12 +113,14 @@ impl<W: Work> Drive<W> {
                 EventData::new_u64(lanes.len() as u64),
                 EventFlags::IN,
             )?;
-            let (waiting, out) = (VecDeque::new(), VecDeque::new());
+            let waiting = VecDeque::new();
+            let out = VecDeque::new();
             lanes.push(Lane { link, waiting, out, blocked: false, partial: Vec::new() });
         }
         // A regular file or /dev/null cannot be waited for: then only `run_time` ends the run.
         let _ = epoll::add(&epoll, io::stdin(), EventData::new_u64(INPUT), EventFlags::IN);
-        let (start, scratch) = (Instant::now(), Vec::with_capacity(READ_BYTES));
+        let start = Instant::now();
+        let scratch = Vec::with_capacity(READ_BYTES);
         Ok(Self {
             work,
             plan,
@@ -172,7 +174,8 @@ impl<W: Work> Drive<W> {
                 thread::yield_now();
             }
             for event in &events {
-                let (lane, flags) = (event.data.u64(), event.flags);
+                let lane = event.data.u64();
+                let flags = event.flags;
                 if lane == INPUT {
                     if !self.asked()? {
                         epoll::delete(&self.epoll, io::stdin())?;
@@ -245,7 +248,8 @@ impl<W: Work> Drive<W> {
             let Some(at) = room else { return Ok(()) };
             let Some(request) = self.work.next(at) else { return Ok(()) };
             self.lanes[at].push(&request, intended)?;
-            (self.turn, self.due) = (at + 1, self.due + 1);
+            self.turn = at + 1;
+            self.due += 1;
             self.write(at)?;
         }
     }

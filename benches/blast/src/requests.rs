@@ -282,7 +282,9 @@ pub fn fetched(reply: &[u8], mut each: impl FnMut(Fetched<'_>) -> Result<()>) ->
     for _ in 0..reader.length()?.unwrap_or(0) {
         reader.raw(16)?;
         for _ in 0..reader.length()?.unwrap_or(0) {
-            let (partition, error, high_watermark) = (reader.i32()?, reader.i16()?, reader.i64()?);
+            let partition = reader.i32()?;
+            let error = reader.i16()?;
+            let high_watermark = reader.i64()?;
             reader.raw(16)?; // Last stable offset, log start.
             for _ in 0..reader.length()?.unwrap_or(0) {
                 reader.raw(16)?;
@@ -391,7 +393,8 @@ pub fn sasl_answer(reply: &[u8]) -> Result<String> {
     let mut reader = Reader(reply);
     reader.i32()?;
     reader.tags()?;
-    let (error, why) = (reader.i16()?, String::from_utf8_lossy(reader.bytes()?));
+    let error = reader.i16()?;
+    let why = String::from_utf8_lossy(reader.bytes()?);
     if error != 0 {
         bail!("error code {error}: {why}");
     }
@@ -488,7 +491,8 @@ pub fn ends(reply: &[u8]) -> Result<i64> {
     reader.bytes()?;
     let mut sum = 0;
     for _ in 0..reader.length()?.unwrap_or(0) {
-        let (partition, error) = (reader.i32()?, reader.i16()?);
+        let partition = reader.i32()?;
+        let error = reader.i16()?;
         if error != 0 {
             bail!("the end of partition {partition}: error code {error}");
         }

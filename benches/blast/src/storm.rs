@@ -27,7 +27,9 @@ struct Storm<'a> {
 /// Makes connections on `at_once` threads, `rate` a second in all or as many as go, until standard input ends. Each line there is
 /// answered with the counts. After a connection has failed, the next line ends the run with its error.
 pub fn run(dialer: &Dialer, at_once: usize, rate: Option<f64>) -> Result<()> {
-    let (start, begun, is_over) = (Instant::now(), AtomicU64::new(0), AtomicBool::new(false));
+    let start = Instant::now();
+    let begun = AtomicU64::new(0);
+    let is_over = AtomicBool::new(false);
     let storm = Storm { dialer, rate, start, begun, is_over, counts: Counts::new(start).into() };
     let tell = || storm.counts.lock().expect(UNPOISONED).tell(Map::new());
     thread::scope(|scope| {

@@ -196,7 +196,8 @@ impl Fetch {
             Reading { ends: vec![None; positions.len()], positions }
         };
         let lanes = (0..connections).map(lane).collect();
-        let (id, topic) = (targets[0].id, targets[0].topic.clone());
+        let id = targets[0].id;
+        let topic = targets[0].topic.clone();
         Self { lanes, shape, id, topic, mode }
     }
 }
@@ -228,7 +229,8 @@ impl Work for Fetch {
     fn reply(&mut self, lane: usize, reply: &[u8]) -> Result<Counted> {
         let reading = &mut self.lanes[lane];
         let mut counted = Counted::default();
-        let (mode, topic) = (self.mode, &self.topic);
+        let mode = self.mode;
+        let topic = &self.topic;
         fetched(reply, |part| {
             let Some(at) = reading.positions.iter().position(|it| it.partition == part.partition)
             else {

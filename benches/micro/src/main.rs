@@ -115,7 +115,8 @@ impl Daemons {
     /// The instructions of one request, or for the "keyed" and "replicated" paths a count of one record.
     fn count(&mut self, path: &str, records: &str, value_bytes: &str) -> Result<u64> {
         let requests = MANY - FEW;
-        let (count, bytes) = (records.parse::<u16>()?, value_bytes.parse()?);
+        let count = records.parse::<u16>()?;
+        let bytes = value_bytes.parse()?;
         let keyed = Shape {
             partitions: PARTITIONS,
             replicas: 1,
@@ -209,7 +210,8 @@ fn callgrind(program: &Path, counts: &str, options: &[&str]) -> Command {
 /// Runs the pure part of a produce `requests` times. Callgrind counts this function.
 fn run_path(records: &str, value_bytes: &str, requests: &str) -> Result<()> {
     let frame = produce_frame(&batch(records.parse()?, value_bytes.parse()?));
-    let (mut log, rules) = (log(), Rules::default());
+    let mut log = log();
+    let rules = Rules::default();
     let mut bytes = 0;
     for _ in 0..requests.parse::<u64>()? {
         bytes += produce_path(&frame, &mut log, &rules);

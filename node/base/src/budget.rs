@@ -322,7 +322,8 @@ mod tests {
     fn who_came_first_is_served_first() {
         let budget = Budget::new(10);
         let all = taken(&budget, 10);
-        let (mut first, mut second) = (pin!(budget.take(5)), pin!(budget.take(1)));
+        let mut first = pin!(budget.take(5));
+        let mut second = pin!(budget.take(1));
         assert!(poll(first.as_mut()).is_pending() && poll(second.as_mut()).is_pending());
         let mut all = all;
         all.set(7);
@@ -363,7 +364,8 @@ mod tests {
     fn a_cancelled_wait_lets_the_next_caller_in() {
         let budget = Budget::new(10);
         let _most = taken(&budget, 8);
-        let (mut large, mut small) = (Box::pin(budget.take(5)), pin!(budget.take(1)));
+        let mut large = Box::pin(budget.take(5));
+        let mut small = pin!(budget.take(1));
         assert!(poll(large.as_mut()).is_pending() && poll(small.as_mut()).is_pending());
         drop(large);
         assert!(poll(small).is_ready());

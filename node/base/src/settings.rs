@@ -55,8 +55,10 @@ impl TopicSettings {
         let is_repair_pending = config.settings.repair_pending;
         let mut config = topic_config(config, image, topic);
         if is_repair_pending {
-            (config.retention_ms, config.retention_bytes) = (-1, -1);
-            (config.local_retention_ms, config.local_retention_bytes) = (-1, -1);
+            config.retention_ms = -1;
+            config.retention_bytes = -1;
+            config.local_retention_ms = -1;
+            config.local_retention_bytes = -1;
         }
         let is_of_registry = is_owned_by_registry(image, topic);
         if is_of_registry {

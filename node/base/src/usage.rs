@@ -207,7 +207,8 @@ mod tests {
     use super::*;
 
     fn produce(users: &Users, topic: u128, client_id: i64) -> Uses {
-        let (host, uses) = ("10.0.0.1".to_owned(), Uses::default());
+        let host = "10.0.0.1".to_owned();
+        let uses = Uses::default();
         let user = || User {
             is_producer: true,
             client_id: client_id.to_string(),
@@ -256,7 +257,8 @@ mod tests {
 
     #[test]
     fn a_consumer_of_a_quiet_topic_has_used_it_until_it_left() {
-        let (users, uses) = (Users::default(), Uses::default());
+        let users = Users::default();
+        let uses = Uses::default();
         let user = || User { host: "10.0.0.1".to_owned(), ..User::default() };
         uses.count(&users, (Uuid(1), false), 0, Timestamp(1), user);
         users.note_waiting(Timestamp(50));

@@ -44,7 +44,8 @@ impl Broker {
         coordinator_memory: CoordinatorMemory,
         registry: Arc<Shared>,
     ) -> Rc<Self> {
-        let (node, tls) = (&shard.node, &shard.security.tls);
+        let node = &shard.node;
+        let tls = &shard.security.tls;
         Rc::new(Self {
             quorum: Quorum::new(node, &tls.to_controllers),
             membership: Membership::default(),

@@ -101,7 +101,8 @@ fn supervise(nodes: &mut [Node], stop: &AtomicBool) -> anyhow::Result<()> {
                 let log = fs::read_to_string(node.log()).unwrap_or_default();
                 bail!("node {} cannot start: {}", node.id, log.lines().last().unwrap_or_default());
             }
-            let (id, command) = (node.id, node.command());
+            let id = node.id;
+            let command = node.command();
             say(&format!("  Node {id} has ended ({status}). To restart it, run: {command}"));
         }
         // A node listens for clients once it serves them.
@@ -119,10 +120,13 @@ fn supervise(nodes: &mut [Node], stop: &AtomicBool) -> anyhow::Result<()> {
 
 fn welcome(nodes: &[Node]) {
     let addresses: Vec<_> = nodes.iter().map(|node| node.clients.address.to_string()).collect();
-    let (version, addresses) = (flowstone_base::version::current(), addresses.join(","));
+    let version = flowstone_base::version::current();
+    let addresses = addresses.join(",");
     say(&format!("\n  Flowstone {version} is ready. Kafka clients connect to {addresses}\n"));
     for node in nodes {
-        let (id, clients, metrics) = (node.id, node.clients.address, node.metrics.address);
+        let id = node.id;
+        let clients = node.clients.address;
+        let metrics = node.metrics.address;
         say(&format!(
             "  Node {id}   {clients}   http://{metrics}/metrics   {}",
             node.log().display()
@@ -189,7 +193,8 @@ fn node_dir(data: &Path, id: u16) -> PathBuf {
 fn configuration(options: &Options<'_>, node: &Node, all: &[Node]) -> anyhow::Result<String> {
     let voters: Vec<_> =
         all.iter().map(|it| format!("{}@{}", it.id, it.controller.address)).collect();
-    let (clients, controller) = (node.clients.address, node.controller.address);
+    let clients = node.clients.address;
+    let controller = node.controller.address;
     let mask = sched_getaffinity(None)?;
     let cpus: Vec<_> = (0..CpuSet::MAX_CPU).filter(|cpu| mask.is_set(*cpu)).collect();
     let share = (cpus.len() / all.len()).clamp(1, CPUS_OF_NODE_MAX);
@@ -288,7 +293,8 @@ impl Node {
         })?;
         let metrics =
             Port::reserve(nth(METRICS_PORT).unwrap_or(0)).or_else(|_| Port::reserve(0))?;
-        let (dir, controller) = (node_dir(options.data, id), Port::reserve(0)?);
+        let dir = node_dir(options.data, id);
+        let controller = Port::reserve(0)?;
         Ok(Self { id, dir, clients, controller, metrics, process: None })
     }
 

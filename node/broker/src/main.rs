@@ -317,7 +317,8 @@ fn disk_traits(dir: &str) -> flowstone_runtime::DiskTraits {
     // and io_uring then gives the write to a kernel worker.
     let first_writes_block = has_ext4_journal(&root, &dir);
     let is_lazy = mount(&root, &dir).is_ok_and(|it| it.has("lazytime"));
-    let (queue, all_writes_block) = (drive_queue(&root, &dir), first_writes_block && !is_lazy);
+    let queue = drive_queue(&root, &dir);
+    let all_writes_block = first_writes_block && !is_lazy;
     flowstone_runtime::DiskTraits { queue, first_writes_block, all_writes_block }
 }
 
@@ -385,7 +386,8 @@ type Unlocked = BTreeMap<PathBuf, StorageError>;
 /// Locks the log directories. Returns the locks, and the directories that could not be locked. Fails if a
 /// directory is missing or in use, or if the directory of the metadata log cannot be locked.
 fn lock_data(config: &Config, dev: bool) -> anyhow::Result<(Vec<std::fs::File>, Unlocked)> {
-    let (mut locks, mut unlocked) = (Vec::new(), Unlocked::new());
+    let mut locks = Vec::new();
+    let mut unlocked = Unlocked::new();
     for name in config.all_dirs() {
         let dir = Path::new(name);
         let opened = if dev { std::fs::create_dir_all(dir) } else { Ok(()) };
@@ -418,7 +420,8 @@ fn lock_data(config: &Config, dev: bool) -> anyhow::Result<(Vec<std::fs::File>, 
                 return Err(why).with_context(|| format!("cannot write to {shown}{owner}"));
             }
             Err(why) => {
-                let (action, source) = (Action::Open, Arc::new(why));
+                let action = Action::Open;
+                let source = Arc::new(why);
                 let why =
                     StorageError::Io { action, path: dir.join(flowstone_log::names::LOCK), source };
                 unlocked.insert(dir.to_owned(), why);

@@ -68,7 +68,8 @@ impl MetadataQuorum {
         let (ack, acked) = local::oneshot();
         let mut response = Err(Undecided::NotController);
         let mut effects = Vec::new();
-        let (began, log_end) = (now(), self.0.raft.borrow().log_end());
+        let began = now();
+        let log_end = self.0.raft.borrow().log_end();
         {
             let mut active = self.0.active.borrow_mut();
             let active = active.as_mut().filter(|active| self.leads_in(active.epoch));
@@ -185,7 +186,8 @@ impl MetadataQuorum {
             if applied.end != end {
                 return;
             }
-            let (image, in_transaction) = (applied.image.clone(), applied.in_transaction());
+            let image = applied.image.clone();
+            let in_transaction = applied.in_transaction();
             let settings = self.0.controller.clone();
             let min_isr = settings.min_insync_replicas;
             let mut controller = Controller::new(now(), image, in_transaction, end, settings);
@@ -222,7 +224,8 @@ impl MetadataQuorum {
 
     /// Does what is due by the clock.
     pub(crate) fn tick_controller(&self) {
-        let (mut effects, end) = (Vec::new(), self.0.raft.borrow().log_end());
+        let mut effects = Vec::new();
+        let end = self.0.raft.borrow().log_end();
         if self.0.files.log.takes().is_ok()
             && let Some(active) = &mut *self.0.active.borrow_mut()
             && self.runs_timers_in(active.epoch)
@@ -395,14 +398,16 @@ pub mod tests {
     #[test]
     fn a_decision_is_dropped_if_the_leader_has_resigned_in_the_same_turn() {
         let world = World::new(1);
-        let (control, machine) = (world.control(), world.machine("controller"));
+        let control = world.control();
+        let machine = world.machine("controller");
         world.boot(machine, 1, |_| async {
             fs::create_dir_all(Path::new("/data")).await.unwrap();
             let dir = LogDir::open("/data", Uuid(1_000)).await.unwrap();
             let store = Store::new(StoreConfig::new(vec![dir.clone()]));
             let quorum = only_voter(&store, &dir).await;
             let base = quorum.0.raft.borrow().log_end();
-            let (records, version) = (vec![NoOpRecord::default().into()], MetadataVersion::LATEST);
+            let records = vec![NoOpRecord::default().into()];
+            let version = MetadataVersion::LATEST;
             quorum.tell(Input::Resign(quorum.leading_epoch().unwrap()));
             assert_eq!(quorum.leading_epoch(), None);
             let second = Append { base, records, atomic: false, version };

@@ -89,7 +89,8 @@ impl MetadataQuorum {
         let (Some(address), Some(last)) = (address, self.0.last_committed.get()) else {
             return Ok(None);
         };
-        let (link, fetch) = (self.0.bypass_links.to(&address), self.fetch_after(&last, epoch));
+        let link = self.0.bypass_links.to(&address);
+        let fetch = self.fetch_after(&last, epoch);
         if compared != Some(epoch)
             && self.compare_history(&link, Comparison::new(last, &fetch)).await?.is_err()
         {

@@ -57,8 +57,10 @@ impl MetadataQuorum {
         among: &BTreeSet<Uuid>,
         broker: NodeId,
     ) -> anyhow::Result<Deletions> {
-        let (files, end) = (&self.0.files, self.0.committed.get());
-        let (mut deletions, mut from) = (Deletions::default(), files.log.log_start());
+        let files = &self.0.files;
+        let end = self.0.committed.get();
+        let mut deletions = Deletions::default();
+        let mut from = files.log.log_start();
         while from < end && !among.is_empty() {
             let bytes = files.read(from, end, READ_BYTES).await?;
             ensure!(!bytes.is_empty(), "the metadata log has no batch at offset {from}");

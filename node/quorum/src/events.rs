@@ -67,8 +67,8 @@ impl Change {
 pub fn between(before: &Image, after: &Image, delta: &Delta) -> Vec<Event> {
     let mut events = Vec::new();
     for id in &delta.brokers {
-        let (was, is) =
-            (before.brokers.get(id).map(|it| &**it), after.brokers.get(id).map(|it| &**it));
+        let was = before.brokers.get(id).map(|it| &**it);
+        let is = after.brokers.get(id).map(|it| &**it);
         let texts = of_broker(was, is).into_iter().map(|what| format!("broker {id} {what}"));
         events.extend(texts.map(|text| Event { is_warning: false, text }));
     }
@@ -161,7 +161,8 @@ mod tests {
 
     /// Applies the records, and returns the lines. Warnings begin with `!`.
     fn lines(image: &mut Image, records: Vec<MetadataRecord>) -> Vec<String> {
-        let (before, mut delta) = (image.clone(), Delta::default());
+        let before = image.clone();
+        let mut delta = Delta::default();
         for record in records {
             image.apply(record, &mut delta).unwrap();
         }
@@ -171,7 +172,8 @@ mod tests {
 
     #[test]
     fn the_log_names_brokers_and_partitions() {
-        let (image, topic_id) = (&mut Image::default(), Uuid(7));
+        let image = &mut Image::default();
+        let topic_id = Uuid(7);
         let broker = RegisterBrokerRecord {
             broker_id: 1,
             broker_epoch: 5,

@@ -78,7 +78,8 @@ impl Sum {
     }
 
     fn add(&mut self, value: f64) {
-        (self.count, self.total) = (self.count + 1, self.total + value);
+        self.count += 1;
+        self.total += value;
         self.max = self.max.max(value);
     }
 }
@@ -153,7 +154,9 @@ impl Counts {
 impl MetadataQuorum {
     /// The figures of this moment.
     pub fn figures(&self) -> Figures {
-        let (raft, counts, now) = (self.0.raft.borrow(), &self.0.counts, now());
+        let raft = self.0.raft.borrow();
+        let counts = &self.0.counts;
+        let now = now();
         Figures {
             state: raft.reported_state(),
             leader: raft.leader(),
@@ -187,7 +190,8 @@ mod tests {
 
     #[test]
     fn a_window_forgets_after_a_minute() {
-        let (window, at) = (Window::default(), |s| Instant(1).after(Duration::from_secs(s)));
+        let window = Window::default();
+        let at = |s| Instant(1).after(Duration::from_secs(s));
         assert!(window.sum(at(0)).average().is_nan() && window.sum(at(0)).max().is_nan());
         window.add(at(100), 30.0);
         window.add(at(129), 10.0);
@@ -202,7 +206,8 @@ mod tests {
 
     #[test]
     fn an_election_lasts_until_a_leader_is_known() {
-        let (counts, at) = (Counts::default(), |ms| Instant(1).after(Duration::from_millis(ms)));
+        let counts = Counts::default();
+        let at = |ms| Instant(1).after(Duration::from_millis(ms));
         counts.leader_changed(at(0), true);
         assert!(counts.elections.sum(at(0)).max().is_nan(), "the first leader replaces nobody");
         counts.leader_changed(at(1_000), false);

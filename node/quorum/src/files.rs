@@ -190,7 +190,8 @@ impl Files {
     /// Puts a checked snapshot into use. The log starts and ends at its end then. A crash between the two steps is
     /// completed by the next start.
     pub async fn install(&self, id: SnapshotId) -> anyhow::Result<()> {
-        let (part, path) = (self.part(id), self.dir.join(id.to_string()));
+        let part = self.part(id);
+        let path = self.dir.join(id.to_string());
         self.patiently(Action::Write, &path, async || {
             File::open(&part, OpenOptions { write: true, ..OpenOptions::default() })
                 .await?
@@ -222,7 +223,8 @@ impl Files {
             snapshot_file::write(&image, id, last_timestamp, quorum, now, out).map(|()| file)
         });
         let file = file.await?;
-        let (bytes, path) = (file.len() as u64, self.dir.join(id.to_string()));
+        let bytes = file.len() as u64;
+        let path = self.dir.join(id.to_string());
         let written = fs::write_atomic(&path, file.into()).await;
         written.with_context(|| format!("cannot write {}", path.display()))?;
         self.snapshots.borrow_mut().push(id);
@@ -262,7 +264,8 @@ impl Files {
         &self,
         attempt: impl AsyncFn() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        let (mut is_first, mut waiting) = (true, None);
+        let mut is_first = true;
+        let mut waiting = None;
         loop {
             let error = match attempt().await {
                 Err(error) if error.may_pass() => error,

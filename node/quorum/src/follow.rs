@@ -194,7 +194,8 @@ impl MetadataQuorum {
         offset: Offset,
         is_snapshot: bool,
     ) {
-        let (image, delta) = (Arc::new(image), Arc::new(delta));
+        let image = Arc::new(image);
+        let delta = Arc::new(delta);
         follower(Published { image, delta, offset, is_snapshot }).await;
         self.0.followed.set(offset);
         self.0.behind_since.set((offset < self.0.committed.get()).then(now));

@@ -43,12 +43,14 @@ pub async fn load(
     is_controller: bool,
     voters: KraftVoters,
 ) -> anyhow::Result<Loaded> {
-    let (dir, log) = (files.dir(), &files.log);
+    let dir = files.dir();
+    let log = &files.log;
     let state = read_quorum_state(dir).await?;
     files.remove_unfinished().await?;
     let mut snapshots = Vec::new();
     for entry in fs::read_dir(dir).await? {
-        let (bytes, last_timestamp) = (entry.len, entry.modified);
+        let bytes = entry.len;
+        let last_timestamp = entry.modified;
         let id = SnapshotId::from_file_name(&entry.name);
         snapshots.extend(id.map(|id| SnapshotFile { id, bytes, last_timestamp }));
     }
@@ -142,7 +144,8 @@ async fn read_quorum_state(
 
 /// The epochs in a part of the log, with their start offsets.
 fn epochs(log: &Log, start: Offset, end: Offset) -> Vec<EpochStart> {
-    let (mut epochs, mut at) = (Vec::new(), start);
+    let mut epochs = Vec::new();
+    let mut at = start;
     while at < end {
         let epoch = log.epoch_of(at);
         let (_, behind) = log.epoch_end_offset(epoch);

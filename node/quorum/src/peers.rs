@@ -33,7 +33,8 @@ impl MetadataQuorum {
             (Destination::Node { id, .. }, Request::BeginQuorumEpoch(_)) => Some(*id),
             _ => None,
         };
-        let (quorum, link) = (self.clone(), self.0.links.to(&address));
+        let quorum = self.clone();
+        let link = self.0.links.to(&address);
         let epoch = self.0.raft.borrow().epoch();
         self.0.asking.set(self.0.asking.get() + 1);
         let fetch = match (to, &request) {
@@ -130,7 +131,8 @@ fn has_metadata(response: &Response) -> bool {
 fn wrong_leader(response: &Response, epoch: LeaderEpoch, broker: Option<NodeId>) -> Option<String> {
     let Response::Fetch(response) = response else { return None };
     let told = &response.responses.first()?.partitions.first()?.current_leader;
-    let (leader, led) = (told.leader_id.0, told.leader_epoch);
+    let leader = told.leader_id.0;
+    let led = told.leader_epoch;
     if broker == Some(NodeId(leader)) {
         return Some(format!(
             "controller {leader} leads, but {leader} is the node.id of this broker. Each node needs its own node.id"
@@ -252,7 +254,8 @@ mod tests {
             response.responses.push(FetchedTopic::default());
             response.responses[0].partitions.push(FetchedPartition::default());
             let told = &mut response.responses[0].partitions[0].current_leader;
-            (told.leader_id.0, told.leader_epoch) = (leader_id, leader_epoch);
+            told.leader_id.0 = leader_id;
+            told.leader_epoch = leader_epoch;
             wrong_leader(&Response::Fetch(response), LeaderEpoch(5), Some(NodeId(4)))
         };
         assert_eq!([named(1, 5), named(1, 6), named(-1, 4)], [None, None, None]);

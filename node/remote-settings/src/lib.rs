@@ -89,7 +89,8 @@ fn bucket(config: &Config, tiered: &Tiered, name: &str) -> Result<BucketSettings
             "rsm.config.storage.s3.bucket.name is {name}: give only the bucket's name, and put a path into rsm.config.key.prefix"
         ));
     }
-    let (plugin, settings) = (&tiered.plugin, &config.settings);
+    let plugin = &tiered.plugin;
+    let settings = &config.settings;
     let region = plugin.region.as_deref().unwrap_or("us-east-1");
     let country = if region.starts_with("cn-") { ".cn" } else { "" };
     // Amazon's certificate does not cover a bucket with a dot in its name.

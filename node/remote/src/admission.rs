@@ -43,7 +43,8 @@ impl RemoteLog {
 
     /// Why the leader refuses records.
     pub fn conflict(&self) -> Option<String> {
-        let (admission, topic) = (self.admission.borrow(), &self.topic);
+        let admission = self.admission.borrow();
+        let topic = &self.topic;
         let Stage::Refused(conflict) = admission.stage() else { return None };
         Some(match conflict {
             Conflict::Behind(end) => format!(
@@ -79,7 +80,8 @@ impl RemoteLog {
 
     /// Tells the admission the replica's role. Returns whether the replica leads a tiered partition.
     pub(crate) fn observe(&self) -> Result<bool, RemoteError> {
-        let (term, end) = (self.term()?, self.log()?.log_end());
+        let term = self.term()?;
+        let end = self.log()?.log_end();
         if term.is_tiered || term.led_epoch.is_none() {
             self.change(|it| it.observe(term.led_epoch, end, self.tier.access()));
         }
@@ -127,7 +129,8 @@ impl RemoteLog {
 
     #[cold]
     fn admit_in_doubt(&self, retries: bool) -> Result<(), Refusal> {
-        let (end, store) = (self.log()?.log_end(), self.tier.health.get());
+        let end = self.log()?.log_end();
+        let store = self.tier.health.get();
         if !self.observe()? || self.change(|it| it.admit(end, retries, store, now())) {
             return Ok(());
         }

@@ -54,7 +54,8 @@ impl Learned {
 impl RemoteLog {
     /// The copies of the records below this offset were checked. It is at least the local start.
     pub(crate) async fn checked_end(&self) -> Result<Offset, RemoteError> {
-        let (log, learned) = (self.log()?, self.learned().await?);
+        let log = self.log()?;
+        let learned = self.learned().await?;
         Ok(learned.checked.end_in(&log).unwrap_or_else(|| log.local_start()))
     }
 
@@ -67,7 +68,8 @@ impl RemoteLog {
 
     /// No record below the local start has a larger timestamp. `None` if only the store can tell.
     pub(crate) async fn remote_time_bound(&self) -> Option<Timestamp> {
-        let (log, learned) = (self.log().ok()?, self.learned().await.ok()?);
+        let log = self.log().ok()?;
+        let learned = self.learned().await.ok()?;
         let stored = || learned.dated.end_in(&log).map(|_| Timestamp(learned.largest));
         if log.has_remote_part() { stored() } else { Some(Timestamp::NONE) }
     }

@@ -47,7 +47,8 @@ impl RemoteLog {
             self.download_all(term, &mut download).await?;
             for _ in 0..FINISH_ATTEMPTS {
                 if download.finish(&*self.log_in(term)?).await? {
-                    let (topic, offsets) = (&*self.topic, &download.offsets);
+                    let topic = &*self.topic;
+                    let offsets = &download.offsets;
                     info!(
                         topic,
                         partition = self.id.index,

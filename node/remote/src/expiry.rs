@@ -52,16 +52,19 @@ impl Expiry {
         is_check: bool,
     ) -> Result<Instant, RemoteError> {
         self.is_check_due |= is_check;
-        let (term, log) = (remote.term()?, remote.log()?);
-        let (progress, start, local_start) =
-            (remote.progress.get(), log.log_start(), log.local_start());
+        let term = remote.term()?;
+        let log = remote.log()?;
+        let progress = remote.progress.get();
+        let start = log.log_start();
+        let local_start = log.local_start();
         // Neither the markers nor the segments of a store in doubt are known to be this log's.
         let has_segments =
             (local_start > Offset::ZERO || log.segment_count() > 1) && remote.is_open();
         let has_work = progress.is_off || (term.is_tiered && has_segments);
         drop(log);
         let Some(epoch) = term.led_epoch.filter(|_| has_work) else {
-            (self.hole, self.done) = (None, None);
+            self.hole = None;
+            self.done = None;
             remote.hole.take();
             if term.led_epoch.is_none() {
                 remote.catalogue.borrow_mut().forget_below(start);
@@ -80,7 +83,8 @@ impl Expiry {
         if now() >= self.next_listing() {
             remote.outdate(Catalogue::outdate).await;
             self.second_listing.take_if(|at| *at <= now());
-            (self.listed, self.daily_listing) = (now(), Some(now().after(LISTING_INTERVAL)));
+            self.listed = now();
+            self.daily_listing = Some(now().after(LISTING_INTERVAL));
         } else if self.done == Some(situation) && !self.is_check_due {
             return Ok(self.next_listing());
         }
@@ -106,7 +110,8 @@ impl Expiry {
         {
             return Ok(now());
         }
-        (self.is_check_due, self.done) = (false, Some(situation));
+        self.is_check_due = false;
+        self.done = Some(situation);
         Ok(self.next_listing())
     }
 
@@ -148,7 +153,8 @@ impl Expiry {
 async fn learn_largest_timestamp(remote: &RemoteLog, term: Term) -> Result<(), RemoteError> {
     if term.is_tiered && remote.remote_time_bound().await.is_none() {
         remote.read_all(term, Offset::ZERO).await?;
-        let (found, local_start) = (remote.reconcile(term)?, remote.log()?.local_start());
+        let found = remote.reconcile(term)?;
+        let local_start = remote.log()?.local_start();
         let below = found.counted.iter().filter(|it| it.base < local_start);
         if found.hole_in(&(Offset::ZERO..local_start)).is_none()
             && let Some(largest) = below.map(|it| it.largest_timestamp).max()
@@ -176,7 +182,8 @@ impl Leader<'_> {
     async fn adopt_marker(self) -> Result<bool, RemoteError> {
         // A listing has the markers after all segments.
         self.remote.read_all(self.term, Offset(i64::MAX - 1)).await?;
-        let (log, marked) = (self.remote.log_in(self.term)?, self.marked_start()?);
+        let log = self.remote.log_in(self.term)?;
+        let marked = self.marked_start()?;
         // Another copy of this cluster may have written the marker, and its offsets may have other records here.
         let marked = if self.term.is_read_only { marked.min(log.local_start()) } else { marked };
         Ok(marked <= log.log_start() || log.advance_log_start(marked).await? >= marked)
@@ -184,8 +191,10 @@ impl Leader<'_> {
 
     /// Applies total retention. Returns whether the log start has risen.
     async fn retain(self, found: &Reconciliation, lost_end: Offset) -> Result<bool, RemoteError> {
-        let (remote, log) = (self.remote, self.remote.log_in(self.term)?);
-        let (config, before) = (log.config(), found.start);
+        let remote = self.remote;
+        let log = self.remote.log_in(self.term)?;
+        let config = log.config();
+        let before = found.start;
         let start = local_segments(&log, |it| {
             retained_start(&config, (found, it), lost_end, guarded_clock())
         });
@@ -198,7 +207,8 @@ impl Leader<'_> {
 
     /// Deletes some segments that the log does not need. Returns whether there were any.
     async fn delete_expired(self, found: Reconciliation) -> Result<bool, RemoteError> {
-        let (remote, mut ids) = (self.remote, found.expired);
+        let remote = self.remote;
+        let mut ids = found.expired;
         let start = remote.log_in(self.term)?.log_start();
         assert!(
             found.described.iter().all(|it| ids.binary_search(&it.segment_id()).is_err()),
@@ -282,12 +292,13 @@ impl Leader<'_> {
     /// A manifest goes last. Only it tells the next leader that the other two objects may go.
     async fn delete(self, ids: &[SegmentId]) -> Result<(), RemoteError> {
         assert!(!self.term.is_read_only, "only a broker that holds the store deletes");
-        let (remote, _permit) = (self.remote, self.remote.tier.chores.acquire().await);
+        let remote = self.remote;
+        let _permit = self.remote.tier.chores.acquire().await;
         remote.log_in(self.term)?;
         remote.catalogue.borrow_mut().condemn(ids);
         let delete = |id: SegmentId| {
-            let (tier, keys) =
-                (Rc::clone(&remote.tier), Part::ALL.map(|part| id.key(&remote.prefix, part)));
+            let tier = Rc::clone(&remote.tier);
+            let keys = Part::ALL.map(|part| id.key(&remote.prefix, part));
             async move { tier.delete(&keys).await.map(|()| id) }
         };
         let mut result = Ok(());

@@ -37,7 +37,8 @@ impl RemoteLog {
             }
             Ok::<_, RemoteError>((part, producers))
         };
-        let (counters, work) = (&self.tier.counters, RemoteWork::AuxState);
+        let counters = &self.tier.counters;
+        let work = RemoteWork::AuxState;
         let found = Box::pin(find).await.inspect_err(|_| counters.failed(&self.topic, work))?;
         counters.succeeded(&self.topic, work, 0);
         Ok(found)

@@ -175,10 +175,12 @@ impl RemoteLog {
 
     /// What is known without a call, if this replica leads a partition that is tiered or has remote records.
     pub fn status(&self) -> Option<TieredPartition> {
-        let (log, settings) = (self.log().ok()?, self.settings().ok()?);
+        let log = self.log().ok()?;
+        let settings = self.settings().ok()?;
         let is_tiered = log.config().is_tiered || log.has_remote_part();
         self.term().ok()?.led_epoch.filter(|_| is_tiered)?;
-        let (catalogue, start) = (self.catalogue.borrow(), log.log_start());
+        let catalogue = self.catalogue.borrow();
+        let start = log.log_start();
         let tiered_end = self.progress.get().tiered_end.unwrap_or(start).max(log.local_start());
         let copy_lag =
             |config| local_segments(&log, |it| it.copy_lag(tiered_end, &config, guarded_clock()));
@@ -271,7 +273,8 @@ impl RemoteLog {
         &self,
         question: impl FnOnce(&Catalogue, History<'_>) -> T,
     ) -> Result<T, RemoteError> {
-        let (log, catalogue) = (self.log()?, self.catalogue.borrow());
+        let log = self.log()?;
+        let catalogue = self.catalogue.borrow();
         let end = log.log_end();
         Ok(log
             .with_epochs(|epochs| question(&catalogue, History { epochs: epochs.entries(), end })))
@@ -285,7 +288,8 @@ impl RemoteLog {
     ) -> Result<T, RemoteError> {
         let (start, local_start) =
             self.log_in(term).map(|it| (it.log_start(), it.local_start()))?;
-        let (uploaded_end, epoch) = (local_start, term.led_epoch.unwrap_or(LeaderEpoch::NONE));
+        let uploaded_end = local_start;
+        let epoch = term.led_epoch.unwrap_or(LeaderEpoch::NONE);
         let expired_before = None;
         self.ask(|it, history| {
             let log =

@@ -52,7 +52,8 @@ impl RemoteLog {
 
     /// Decrypts the key of a segment. A failure is no damage: the operator can add the missing key pair.
     pub(crate) async fn decoder(&self, manifest: &Manifest) -> Result<Decoder, RemoteError> {
-        let (copy, keyring) = (manifest.clone(), self.tier.settings.keyring.clone());
+        let copy = manifest.clone();
+        let keyring = self.tier.settings.keyring.clone();
         let make = move || Decoder::new(&copy, &keyring);
         let decoder = if manifest.key.is_some() { offload(make).await } else { make() };
         decoder.map_err(|why| {
@@ -218,9 +219,12 @@ impl RemoteLog {
 
     /// Reads one page, or more if it has only objects of one base offset, or ends among the markers.
     async fn list(&self, from: Offset) -> Result<(), RemoteError> {
-        let (tier, prefix, began) = (&self.tier, &self.prefix, guarded_clock());
+        let tier = &self.tier;
+        let prefix = &self.prefix;
+        let began = guarded_clock();
         let after = names::before_offset(prefix, from);
-        let (mut objects, mut token) = (Vec::new(), None::<String>);
+        let mut objects = Vec::new();
+        let mut token = None::<String>;
         let end = loop {
             let page = tier.call(tier.store.list(prefix, Some(&after), token.as_deref())).await?;
             for it in page.objects {

@@ -62,7 +62,8 @@ impl Offload {
         remote: &Rc<RemoteLog>,
         is_check: bool,
     ) -> Result<Instant, RemoteError> {
-        let (term, is_shut_out) = (remote.term()?, remote.tier.access() == Access::ShutOut);
+        let term = remote.term()?;
+        let is_shut_out = remote.tier.access() == Access::ShutOut;
         pause_total_retention(remote, term.is_tiered && is_shut_out)?;
         if term.deletes_all {
             return self.end(remote, term).await;
@@ -95,7 +96,8 @@ impl Offload {
     /// Checks the copies up to `sealed_end`, and deletes the checked segments that have expired.
     async fn offload(&mut self, round: Round<'_>) -> Result<Instant, RemoteError> {
         let Round { remote, config, sealed_end, .. } = round;
-        let (checked, due) = (remote.checked_end().await?, due_end(remote, config).await?);
+        let checked = remote.checked_end().await?;
+        let due = due_end(remote, config).await?;
         if due.is_none() && sealed_end <= checked {
             return Ok(Instant::NEVER);
         }
@@ -132,7 +134,8 @@ impl Offload {
     /// former.
     async fn check(&mut self, round: Round<'_>) -> Result<Offset, RemoteError> {
         let Round { remote, term, config, sealed_end } = round;
-        let (checked, due) = (remote.checked_end().await?, due_end(remote, config).await?);
+        let checked = remote.checked_end().await?;
+        let due = due_end(remote, config).await?;
         let (segments, local_start) =
             remote.log().map(|it| (it.local_segments(), it.local_start()))?;
         let step = |from, to: Offset| {
@@ -218,7 +221,8 @@ impl Offload {
 
 /// The retention in outdated metadata must not raise the log start: the store's segments would follow after a restore.
 fn pause_total_retention(remote: &RemoteLog, is_paused: bool) -> Result<(), RemoteError> {
-    let (log, set) = (remote.log()?, Arc::clone(&remote.settings()?.log));
+    let log = remote.log()?;
+    let set = Arc::clone(&remote.settings()?.log);
     let limits = if is_paused { (-1, -1) } else { (set.retention_ms, set.retention_bytes) };
     let mut config = log.config();
     if (config.retention_ms, config.retention_bytes) != limits {
@@ -269,7 +273,8 @@ async fn check_copies(
     if from >= to {
         return Ok(from);
     }
-    let (_permit, mut end) = (remote.tier.chores.acquire().await, from);
+    let _permit = remote.tier.chores.acquire().await;
+    let mut end = from;
     while end < to
         && let Some(copy) = remote.find(end, Wanted::SeenCopy, Depth::Near).await?
     {

@@ -53,11 +53,13 @@ impl Reconciler {
         let is_awaited = is_leader && !remote.is_open() && remote.conflict().is_none();
         self.comparing = is_awaited.then(|| Comparing::new(&remote.tier));
         remote.sync_doubt().await;
-        let (term, stage) = (remote.term()?, remote.admission.borrow().stage().clone());
+        let term = remote.term()?;
+        let stage = remote.admission.borrow().stage().clone();
         let waits = term.is_read_only && !remote.tier.is_read_only();
         let next = if waits { now().after(WAITING_PAUSE) } else { Instant::NEVER };
         let Some(epoch) = term.led_epoch.filter(|_| is_leader && stage != Stage::Open) else {
-            (self.refused, self.compared) = (None, BTreeSet::new());
+            self.refused = None;
+            self.compared = BTreeSet::new();
             return Ok(next);
         };
         if let Some((_, due)) = self.refused.filter(|it| it.0 == term && now() < it.1) {
@@ -83,7 +85,8 @@ impl Reconciler {
 impl Leader<'_> {
     /// Looks only at the objects from the log's end on, so that producers need not wait for a whole listing.
     async fn ends_agree(self) -> Result<bool, RemoteError> {
-        let (remote, end) = (self.remote, self.remote.log()?.log_end());
+        let remote = self.remote;
+        let end = self.remote.log()?.log_end();
         let is_enough = || {
             let admission = remote.admission.borrow();
             matches!(admission.stage(), Stage::Unchecked { .. }) && !admission.has_reason_to_doubt()
@@ -102,7 +105,8 @@ impl Leader<'_> {
 
     /// Acts on a whole listing.
     async fn judge(self, compared: &mut BTreeSet<SegmentId>) -> Result<(), RemoteError> {
-        let (remote, found) = (self.remote, self.remote.reconcile(self.term)?);
+        let remote = self.remote;
+        let found = self.remote.reconcile(self.term)?;
         if found.is_epoch_reused && remote.conflict().is_none() {
             // The batches may take long to compare.
             self.refuse(Conflict::Behind(found.ahead.map(|it| it.end)));
@@ -181,7 +185,9 @@ impl Leader<'_> {
             }
             Err(error) => return Err(error.clone()),
         };
-        let (topic, partition, store_end) = (&*remote.topic, remote.id.index, ahead.end.0);
+        let topic = &*remote.topic;
+        let partition = remote.id.index;
+        let store_end = ahead.end.0;
         match decision {
             Decision::Refuse(conflict) => self.refuse(conflict),
             Decision::Agree => {

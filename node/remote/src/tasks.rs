@@ -23,7 +23,8 @@ const RETRY_OF_FAILING: Duration = Duration::from_secs(2);
 
 impl RemoteLog {
     pub(crate) fn spawn_tasks(self: &Rc<Self>) {
-        let (mut offload, mut expiry) = (Offload::default(), Expiry::default());
+        let mut offload = Offload::default();
+        let mut expiry = Expiry::default();
         spawn(run(Rc::clone(self), "upload segments", async |it, _| upload_due(it).await));
         let what = "check the copies of segments, or apply local retention";
         spawn(run(Rc::clone(self), what, async move |it, is_check| {
@@ -56,9 +57,11 @@ async fn run(
     what: &'static str,
     mut round: impl AsyncFnMut(&Rc<RemoteLog>, bool) -> Result<Instant, RemoteError>,
 ) {
-    let (mut next_check, mut pause) = (now(), RETRY_MIN);
+    let mut next_check = now();
+    let mut pause = RETRY_MIN;
     while remote.log().is_ok() {
-        let (changed, is_check) = (remote.changed.notified(), now() >= next_check);
+        let changed = remote.changed.notified();
+        let is_check = now() >= next_check;
         if is_check {
             next_check = now().after(remote.tier.check_interval());
         }

@@ -123,7 +123,8 @@ impl Tier {
             StoreHealth::Unknown | StoreHealth::Down(_) => (None, Duration::MAX),
         };
         if let Some(silence) = since.map(|it| now().since(it)).filter(|it| *it >= limit) {
-            let (store, seconds) = (&self.settings.location, silence.as_secs());
+            let store = &self.settings.location;
+            let seconds = silence.as_secs();
             return Some(RemoteError::Local(format!("{store} has not answered for {seconds} s")));
         }
         let is_up = self.health.get() == StoreHealth::Up;
@@ -139,7 +140,8 @@ impl Tier {
 
     /// Whether nothing may be uploaded or deleted. Apache Kafka would not know of it, and repaired metadata may be wrong.
     pub fn is_read_only(&self) -> bool {
-        let (image, config) = (self.base.view.image(), self.base.view.config());
+        let image = self.base.view.image();
+        let config = self.base.view.config();
         config.settings.repair_pending
             || image.brokers.values().any(|broker| !features::is_flowstone(&broker.features))
     }
@@ -287,7 +289,9 @@ impl Tier {
     async fn probe_until_up(&self) {
         // One failure is not logged: the cluster's object may be on its way.
         const LOGGED_FROM: u64 = 2;
-        let (mut failures, shard, since) = (0, self.base.index, now());
+        let mut failures = 0;
+        let shard = self.base.index;
+        let since = now();
         while let Err(error) = Box::pin(self.read_cluster()).await {
             failures += 1;
             if failures == LOGGED_FROM {
@@ -329,8 +333,9 @@ impl Tier {
 
     /// Checks that the store is this cluster's.
     pub(crate) async fn read_cluster(&self) -> Result<(), RemoteError> {
-        let (store, key, ours) =
-            (&self.settings.location, names::CLUSTER, &self.base.node.cluster_id);
+        let store = &self.settings.location;
+        let key = names::CLUSTER;
+        let ours = &self.base.node.cluster_id;
         match self.unguarded.get(key, None).await {
             Ok(named) if named.trim_ascii() == ours.as_bytes() => Ok(()),
             Ok(_) => Err(RemoteError::Unmarked(format!(

@@ -74,7 +74,8 @@ async fn write_all(remote: &RemoteLog, term: Term, base: Offset) -> Result<(), R
     let id = SegmentId::with_checksums(base, random, &copy.time_index, aborted);
     let manifest = write_data(remote, term, id, copy).await;
     let manifest = manifest.inspect_err(|_| remote.catalogue.borrow_mut().abandon(id))?;
-    let (key, json) = (id.key(&remote.prefix, Part::Manifest), manifest.to_json(&remote.topic));
+    let key = id.key(&remote.prefix, Part::Manifest);
+    let json = manifest.to_json(&remote.topic);
     let written = tier.put(&key, json.into()).await;
     // The manifest may have arrived all the same.
     written.inspect_err(|_| remote.catalogue.borrow_mut().outdate_near(id.start))?;
@@ -93,7 +94,8 @@ async fn write_data(
     id: SegmentId,
     copy: SegmentCopy,
 ) -> Result<Manifest, RemoteError> {
-    let (tier, mut epochs) = (&remote.tier, copy.epochs.clone());
+    let tier = &remote.tier;
+    let mut epochs = copy.epochs.clone();
     epochs.truncate_from_start(id.start);
     if epochs.is_empty() {
         return Err(RemoteError::Local(format!(
@@ -127,11 +129,12 @@ async fn write_data(
 }
 
 async fn write_batches(pieces: Pieces<'_>, bytes: u32, key: &str) -> Result<Encoder, RemoteError> {
-    let (remote, term) = (pieces.remote, pieces.term);
+    let remote = pieces.remote;
+    let term = pieces.term;
     let tier = &remote.tier;
     let encoder = measured_encoder(pieces.clone(), bytes).await?;
-    let (length, alignment) =
-        (encoder.stored_bytes().expect("it is measured"), encoder.alignment());
+    let length = encoder.stored_bytes().expect("it is measured");
+    let alignment = encoder.alignment();
     let mut at_rest = Some(encoder);
     let next = async |pieces: &mut Pieces<'_>| {
         wait_for_quota(remote, term, now().after(QUOTA_WAIT_MAX)).await?;
@@ -154,7 +157,8 @@ async fn write_batches(pieces: Pieces<'_>, bytes: u32, key: &str) -> Result<Enco
 /// An encoder that knows the size of its object. With compression, that takes a pass over the segment.
 async fn measured_encoder(mut pieces: Pieces<'_>, bytes: u32) -> Result<Encoder, RemoteError> {
     let settings = &pieces.remote.tier.settings;
-    let (mut encoding, keyring) = (settings.encoding, settings.keyring.clone());
+    let mut encoding = settings.encoding;
+    let keyring = settings.keyring.clone();
     if encoding.compress && settings.skips_compressed {
         let first = BatchHeader::parse(&pieces.clone().next(1).await?);
         encoding.compress = first.is_ok_and(|it| it.attributes.codec() == Ok(Codec::None));
@@ -197,7 +201,8 @@ impl Pieces<'_> {
                 let log = self.remote.log_in(self.term)?;
                 self.rest = self.reader.read(&log).await?;
             }
-            let (read, missing) = (self.rest.len(), alignment - chunk.len());
+            let read = self.rest.len();
+            let missing = alignment - chunk.len();
             if read == 0 {
                 break;
             }

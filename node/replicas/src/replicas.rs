@@ -64,7 +64,8 @@ pub struct Replicas {
 impl Replicas {
     /// No replicas yet.
     pub fn new(base: &Rc<Base>, room: StoreRoom) -> Self {
-        let (index, node) = (base.index, &base.node);
+        let index = base.index;
+        let node = &base.node;
         let throttles = Arc::clone(&node.status.throttles);
         Self {
             open: RefCell::default(),
@@ -188,7 +189,8 @@ impl Replicas {
                 let is_retried = why.may_pass() || lacks_store || awaits_election;
                 let known = self.offline.borrow_mut().insert(id, is_retried);
                 self.work.place(id);
-                let (topic, index) = (&*topic.name, id.index);
+                let topic = &*topic.name;
+                let index = id.index;
                 if known.is_none() && awaits_election {
                     error!(
                         topic,

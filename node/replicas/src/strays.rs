@@ -39,7 +39,8 @@ pub async fn clear(
         Deletions::default()
     });
     for (dir, all) in strays {
-        let (mut gone, mut strangers) = (Vec::new(), Vec::new());
+        let mut gone = Vec::new();
+        let mut strangers = Vec::new();
         for found in all {
             if keep_deleted(dir, &found, image, node.id, &was_flushed).await {
                 continue;
@@ -125,7 +126,8 @@ async fn remove(dir: &LogDir, gone: &[FoundPartition]) {
     if gone.is_empty() {
         return;
     }
-    let (path, partitions) = (dir.path().display(), gone.len());
+    let path = dir.path().display();
+    let partitions = gone.len();
     let gone: Vec<&str> = gone.iter().map(|found| &*found.name).collect();
     match dir.discard(&gone).await {
         Ok(()) => {

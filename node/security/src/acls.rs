@@ -26,14 +26,16 @@ impl Acls {
     /// No ACLs: only super users may do anything. This counts until those of the cluster are known. `None` without an
     /// authorizer.
     pub fn unknown(config: &Config) -> Option<Arc<Self>> {
-        let (image, state) = (Image::default(), UNKNOWN);
+        let image = Image::default();
+        let state = UNKNOWN;
         let authorizer = Authorizer::new(super_users(config), false, &image);
         config.settings.has_authorizer().then(|| Arc::new(Self { authorizer, image, state }))
     }
 
     /// The ACLs of an image, after those that are in force now.
     pub async fn after(before: &Arc<Self>, config: &Config, image: &Image) -> Arc<Self> {
-        let (super_users, open) = (super_users(config), config.settings.allow_if_no_acl);
+        let super_users = super_users(config);
+        let open = config.settings.allow_if_no_acl;
         let image = Image { acls: image.acls.clone(), ..Image::default() };
         let is_short = image.acls.len() <= BUILT_HERE_MAX;
         let before = Arc::clone(before);

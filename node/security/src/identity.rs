@@ -97,8 +97,9 @@ impl Identity {
     #[must_use]
     pub fn without_claims(&self) -> Self {
         let Self { address, listener, on_controller_listener, version, .. } = *self;
-        let (principal, id, asked) =
-            (Arc::clone(&self.principal), self.id.clone(), self.asked.clone());
+        let principal = Arc::clone(&self.principal);
+        let id = self.id.clone();
+        let asked = self.asked.clone();
         Self {
             principal,
             asked,

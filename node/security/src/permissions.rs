@@ -207,7 +207,8 @@ impl<'a> Permissions<'a> {
     /// Identifies what the connection may remember: the state of the ACLs, of the policy's answers, and the interval of the audit log. All
     /// numbers only grow. `None` if nothing depends on the client.
     fn state(&self) -> Option<u64> {
-        let (acls, round) = (self.security.acls_state(), self.security.audit.round());
+        let acls = self.security.acls_state();
+        let round = self.security.audit.round();
         acls.or(round)?;
         Some(acls.unwrap_or(0) + round.unwrap_or(0) + self.generation())
     }
@@ -221,7 +222,8 @@ impl<'a> Permissions<'a> {
         index: i32,
     ) -> Result<PartitionId, Refusal> {
         let Some(state) = self.state() else { return self.view.resolve(name, id, index) };
-        let (writable, found) = (&self.client.writable, self.view.resolve(name, id, index));
+        let writable = &self.client.writable;
+        let found = self.view.resolve(name, id, index);
         if found.as_ref().is_ok_and(|found| writable.has(state, found.topic)) {
             return found;
         }
@@ -295,9 +297,12 @@ impl<'a> Permissions<'a> {
         self.security.audit.denied(self.client, self.api, (operation, resource, name));
         self.security.denials.log.line(|left_out| {
             let Identity { principal, address, .. } = self.client;
-            let (host, api) = (address.ip(), self.api);
+            let host = address.ip();
+            let api = self.api;
             let rule = self.denying_rule((operation, resource, name));
-            let (principal, name, operation) = (shown(principal), shown(name), constant(operation));
+            let principal = shown(principal);
+            let name = shown(name);
+            let operation = constant(operation);
             info!(
                 left_out,
                 "Principal = {principal} is Denied operation = {operation} from host = {host} on resource = \
@@ -341,7 +346,8 @@ mod tests {
     #[test]
     fn an_idle_connection_keeps_no_long_names() {
         let config = flowstone_config::Config::dev("data", 9092, &[]).unwrap().config;
-        let (view, security) = (ClusterView::new(&config), Security::new(&config));
+        let view = ClusterView::new(&config);
+        let security = Security::new(&config);
         let client = Identity::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
         for (bytes, is_kept) in [(249, true), (1 << 20, false)] {
             let name = "t".repeat(bytes);

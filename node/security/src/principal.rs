@@ -29,7 +29,8 @@ pub fn join(kind: &str, name: &str) -> String {
 /// Writes a principal, which is given as `User:name`, and whether it has logged in with a delegation token.
 pub fn encode(principal: &str, token_authenticated: bool) -> Result<Bytes, EncodeError> {
     let (kind, name) = split(principal);
-    let (kind, name) = (kind.to_owned(), name.to_owned());
+    let kind = kind.to_owned();
+    let name = name.to_owned();
     let data = PrincipalData { kind, name, token_authenticated, ..PrincipalData::default() };
     let mut bytes = 0_i16.to_be_bytes().to_vec(); // The version.
     data.encode(0, &mut bytes)?;

@@ -44,10 +44,11 @@ where
         let size = shards.len().div_ceil(FAN_OUT).max(1);
         let mut answers = Vec::with_capacity(FAN_OUT);
         for first in shards.clone().step_by(size) {
-            let (rest, work) = (first + 1..shards.end.min(first + size), work.clone());
+            let rest = first + 1..shards.end.min(first + size);
+            let work = work.clone();
             let of_part = move |shard: &Rc<Shard>| {
-                let (others, shard) =
-                    (spread(Rc::clone(shard), rest, work.clone()), Rc::clone(shard));
+                let others = spread(Rc::clone(shard), rest, work.clone());
+                let shard = Rc::clone(shard);
                 let both = zip(others, work(shard));
                 async move {
                     let (others, own) = both.await;

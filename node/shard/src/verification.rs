@@ -70,7 +70,9 @@ pub async fn verify(
             vec![Err(ErrorCode::NetworkException); tickets.len()]
         };
         let answers = or(shard.services().verify(writer, epoch_min, ids), unanswered).await;
-        let (mut places, mut verified, mut refused) = (Vec::new(), Vec::new(), Vec::new());
+        let mut places = Vec::new();
+        let mut verified = Vec::new();
+        let mut refused = Vec::new();
         for ((at, ticket), answer) in tickets.into_iter().zip(answers) {
             match answer {
                 Ok(()) => {

@@ -38,7 +38,9 @@ fn main() {
         arguments.get(at).map_or(default, |a| a.parse().expect("a number"))
     };
     let path = PathBuf::from(arguments.get(1).expect("a directory"));
-    let (logs, bytes, in_flight) = (number(2, 1), number(3, 16_384), number(4, 32));
+    let logs = number(2, 1);
+    let bytes = number(3, 16_384);
+    let in_flight = number(4, 32);
     let seconds = number(5, 5) as u64;
     let durability = match arguments.get(6).map(String::as_str) {
         Some("written") => Durability::Written,
@@ -64,7 +66,8 @@ async fn run(
     let mut batch = BatchBuilder::new(Offset(0));
     batch.push(wall_clock(), None, Some(&vec![7; bytes.saturating_sub(80)]), &[]);
     let batch = check(batch.build(), &Rules::default(), wall_clock()).expect("a batch");
-    let (mut opened, opening) = (Vec::new(), Instant::now());
+    let mut opened = Vec::new();
+    let opening = Instant::now();
     for index in 0..logs {
         let acks = Rc::new(Acks::default());
         let spec = LogSpec {
@@ -79,15 +82,18 @@ async fn run(
         opened.push((log, acks));
     }
     println!("{logs} logs opened in {:.2} s", opening.elapsed().as_secs_f64());
-    let (cpu, began) = (cpu_seconds(), Instant::now());
+    let cpu = cpu_seconds();
+    let began = Instant::now();
     let until = began + Duration::from_secs(seconds);
     let latencies: Rc<std::cell::RefCell<Vec<u32>>> = Rc::default();
     let left = Rc::new(Cell::new(in_flight));
     let done = Rc::new(Notify::new());
     for client in 0..in_flight {
         let (log, acks) = opened[client % logs].clone();
-        let (batch, latencies) = (batch.clone(), latencies.clone());
-        let (left, done) = (left.clone(), done.clone());
+        let batch = batch.clone();
+        let latencies = latencies.clone();
+        let left = left.clone();
+        let done = done.clone();
         spawn(async move {
             while Instant::now() < until {
                 log.room().await;
@@ -102,7 +108,8 @@ async fn run(
     while left.get() > 0 {
         done.notified().await;
     }
-    let (took, cpu) = (began.elapsed().as_secs_f64(), cpu_seconds() - cpu);
+    let took = began.elapsed().as_secs_f64();
+    let cpu = cpu_seconds() - cpu;
     let mut latencies = latencies.take();
     latencies.sort_unstable();
     let total = latencies.len() as f64 * bytes as f64;

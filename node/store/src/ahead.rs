@@ -85,12 +85,15 @@ impl Inner {
     pub(crate) async fn read_ahead(self: &Rc<Self>, wanted: Wanted) -> Option<ReadOut> {
         let Cursor { segment, position, served, .. } =
             self.shard.take_cursor(self.id, wanted.from)?;
-        let (base, ready, coming) = (segment.start, VecDeque::new(), VecDeque::new());
+        let base = segment.start;
+        let ready = VecDeque::new();
+        let coming = VecDeque::new();
         let mut ahead = Ahead { position, ready, coming, end: position };
-        let (mut out, mut is_counted) = (ReadOut::nothing(wanted.from), false);
+        let mut out = ReadOut::nothing(wanted.from);
+        let mut is_counted = false;
         let is_enough = loop {
-            let (bytes_max, is_first) =
-                (wanted.bytes_max.saturating_sub(out.bytes), out.bytes == 0);
+            let bytes_max = wanted.bytes_max.saturating_sub(out.bytes);
+            let is_first = out.bytes == 0;
             if !is_first && (bytes_max < HEADER_LEN || out.next >= wanted.below) {
                 break true;
             }
@@ -145,7 +148,8 @@ impl Inner {
             Need::Now => 1,
             Need::Later => PIECE_BYTES.min(bytes / 2) as u64,
         };
-        let (upto, limit) = (ahead.position + bytes as u64, self.limit(base));
+        let upto = ahead.position + bytes as u64;
+        let limit = self.limit(base);
         while ahead.end + missing_min <= upto && ahead.end < limit {
             let from = ahead.end;
             let size = ((upto - from) as usize).next_multiple_of(PAGE_BYTES);
@@ -167,7 +171,8 @@ impl Inner {
     ) {
         self.shard.reads.borrow_mut().passed(self.id, segment.start, positions);
         let Some(next) = next.filter(|_| positions.end < self.limit(segment.start)) else { return };
-        let (mut cursors, used) = (self.shard.cursors.borrow_mut(), now());
+        let mut cursors = self.shard.cursors.borrow_mut();
+        let used = now();
         while cursors.remove_oldest_if(|oldest| oldest.used.after(UNUSED_MAX) < used) {}
         let readers = 1 + cursors.remove((self.id, next)).map_or(0, |others| others.readers);
         cursors.put(

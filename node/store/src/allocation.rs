@@ -59,8 +59,8 @@ impl Inner {
             return Ok(());
         }
         self.hold(0); // These bytes take what is ahead.
-        let (dir, Writer { base, built, created, .. }) =
-            (self.log_dir(), self.state.borrow().writer);
+        let dir = self.log_dir();
+        let Writer { base, built, created, .. } = self.state.borrow().writer;
         if !created {
             let create = async || {
                 self.shard.file(self, base, true).await?;
@@ -149,12 +149,14 @@ impl Inner {
 
     /// Allocates what is granted ahead, if that reaches beyond `least`. A full disk is no error.
     async fn step_beyond(&self, least: u64) -> Result<(), StorageError> {
-        let (dir, built) = (self.log_dir(), self.state.borrow().writer.built);
+        let dir = self.log_dir();
+        let built = self.state.borrow().writer.built;
         let granted = if self.is_apart() {
             AHEAD_APART_BYTES.min(dir.space().free() / 2)
         } else {
             let mut state = self.state.borrow_mut();
-            let (wanted, left) = (state.wanted_ahead(), state.claim.held().min(state.ahead()));
+            let wanted = state.wanted_ahead();
+            let left = state.claim.held().min(state.ahead());
             dir.space().grant(&mut state.claim, wanted, left)
         };
         let segment_bytes = u64::from(self.state.borrow().core.config().segment_bytes);

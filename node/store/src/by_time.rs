@@ -94,7 +94,8 @@ impl Log {
 
     /// A batch that is deleted, or that compaction has emptied, does not count, although it keeps its index entry.
     async fn find_largest(&self) -> Result<Option<Timestamp>, ReadError> {
-        let (mut from, mut segments) = (Some(self.local_start()), Vec::new());
+        let mut from = Some(self.local_start());
+        let mut segments = Vec::new();
         while let Some(located) = from.map(|from| self.0.state.borrow().core.locate(from)) {
             let times = self.0.times_of(located).await?;
             segments.extend(times.last().map(|last| (last, times.floor(last.timestamp), located)));
@@ -110,8 +111,8 @@ impl Log {
             }
             // No batch before an index entry is later than that entry.
             let from = if self.is_removed(before).await? { located.base } else { before };
-            let (mut at, end) =
-                (from.max(self.local_start()), located.next.unwrap_or(self.log_end()));
+            let mut at = from.max(self.local_start());
+            let end = located.next.unwrap_or(self.log_end());
             while at < end {
                 let out = self.read_on(at, end).await?;
                 at = if out.bytes == 0 { end } else { out.next };

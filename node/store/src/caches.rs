@@ -50,7 +50,8 @@ impl Shard {
         let limit = self.memory_bytes.get();
         let unbuffered = self.foreign_bytes.get() + self.index_bytes();
         let buffers = fit_buffers((limit / 8 * RESIDENT_EIGHTHS).saturating_sub(unbuffered));
-        let (mut reads, tails) = (self.reads.borrow_mut(), self.tails.borrow());
+        let mut reads = self.reads.borrow_mut();
+        let tails = self.tails.borrow();
         // Tails that wait for their write-back are soon free, unless their disk hangs.
         let stuck = tails.leaving().saturating_sub(limit / KEPT_SHARE);
         let others = unbuffered + stuck + buffers.saturating_sub(tails.memory() + reads.memory());

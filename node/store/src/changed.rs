@@ -64,7 +64,8 @@ impl Store {
 
     /// The logs of a set. Those that were closed leave it.
     fn open_of(&self, set: &LogSet) -> Vec<Log> {
-        let (logs, mut open) = (self.shard().logs.borrow(), Vec::new());
+        let logs = self.shard().logs.borrow();
+        let mut open = Vec::new();
         set.0.borrow_mut().retain(|id| {
             let log = logs.get(id);
             open.extend(log.cloned());

@@ -29,7 +29,8 @@ impl Store {
         log: Log,
         keep_free_percent: Option<i32>,
     ) -> Result<bool, StorageError> {
-        let (shard, inner) = (&self.0, &log.0);
+        let shard = &self.0;
+        let inner = &log.0;
         let _permit = inner.disk().deleting.acquire().await;
         let mut keeps = false;
         if let Some(percent) = keep_free_percent {
@@ -57,7 +58,8 @@ impl Store {
 
     /// Renames the directory of a closed log, which is to be removed.
     async fn give_up(&self, log: &Log) -> Result<(), StorageError> {
-        let (shard, inner) = (&self.0, &log.0);
+        let shard = &self.0;
+        let inner = &log.0;
         let delay = millis(log.config().file_delete_delay_ms);
         let dir = inner.log_dir();
         dir.forget(&inner.topic, inner.partition.index);
@@ -170,8 +172,8 @@ impl Inner {
             let active = state.core.active().clone();
             let aborted = active.aborted.clone();
             let (segment, index, times) = active.seal(wall_clock());
-            let (snapshot, epochs) =
-                (state.core.producers.snapshot(), state.core.epochs.take_dirty());
+            let snapshot = state.core.producers.snapshot();
+            let epochs = state.core.epochs.take_dirty();
             (
                 Sealed { segment, index, times, aborted, next: end, snapshot, epochs },
                 end,

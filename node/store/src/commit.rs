@@ -283,7 +283,8 @@ impl Committer {
     }
 
     async fn run_journal_lane(self: Rc<Self>) {
-        let (queue, mut lane) = (&self.to_journal, Lane::default());
+        let queue = &self.to_journal;
+        let mut lane = Lane::default();
         loop {
             if lane.turn.is_none() {
                 lane.turn = Some(self.journal_turn.acquire().await);
@@ -356,7 +357,8 @@ impl Committer {
     /// many logs as the running one.
     fn may_write_segments(&self) -> bool {
         let queue = &self.to_segments;
-        let (queued, prepared) = (queue.logs.borrow(), queue.prepared.borrow());
+        let queued = queue.logs.borrow();
+        let prepared = queue.prepared.borrow();
         let Some(log) = queued.first().or(prepared.first().map(|it| &it.log)) else { return false };
         let is_loaded = log.disk().room.used() as u64 >= log.shard.config.routing.backlog_bytes;
         match queue.running_groups.get() {
@@ -381,8 +383,11 @@ impl Committer {
     async fn write_group(&self, route: Route, lane: &mut Lane, began: Instant) {
         let Some(Member { log, .. }) = lane.members.first() else { return };
         // A log may move to another directory as soon as its part of the group has ended.
-        let (shard, at, logs) = (log.shard.clone(), log.dir(), lane.members.len());
-        let (disk, queue) = (&shard.disks[at], self.queue_of(route));
+        let shard = log.shard.clone();
+        let at = log.dir();
+        let logs = lane.members.len();
+        let disk = &shard.disks[at];
+        let queue = self.queue_of(route);
         let others = self.to_journal.running_groups.get() + self.to_segments.running_groups.get();
         queue.running_groups.update(|groups| groups + 1);
         queue.running_logs.update(|running| running + logs);

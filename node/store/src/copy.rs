@@ -109,7 +109,9 @@ impl State {
         bytes: Bytes,
         now: Timestamp,
     ) -> Result<Waiting, NotCopied> {
-        let (begins, base, last) = (self.core.end(), header.base_offset, header.last_offset());
+        let begins = self.core.end();
+        let base = header.base_offset;
+        let last = header.last_offset();
         match self.core.copy(header, &bytes, now)? {
             Segments::Same => {}
             Segments::Ended(sealed) => self.seal(sealed),

@@ -54,7 +54,8 @@ impl LogDir {
     pub async fn keep_as_stray(&self, found: &FoundPartition) -> Result<PathBuf, StorageError> {
         let unique = u128::from_be_bytes(random_bytes());
         let name = names::retired_dir(&found.topic, found.index, unique, names::STRAY_DIR);
-        let (path, to) = (self.path().join(&found.name), self.path().join(name));
+        let path = self.path().join(&found.name);
+        let to = self.path().join(name);
         fs::rename(&path, &to).await.map_err(StorageError::io(Action::Rename, &path))?;
         match names::parse_future_dir(&found.name) {
             Some(_) => self.forget_future(&found.name),

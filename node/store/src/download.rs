@@ -49,7 +49,8 @@ impl Download {
         let Some((_, first)) = headers(&parts).next() else { return Ok(()) };
         let base = from.min(first.base_offset);
         let segment = self.current.get_or_insert_with(|| Active::new(base, wall_clock()));
-        let (base, position) = (segment.base, segment.bytes);
+        let base = segment.base;
+        let position = segment.bytes;
         let interval = log.state.borrow().core.config().index_interval_bytes;
         for (_, header) in headers(&parts) {
             assert!(header.last_offset() < self.offsets.end, "the log lacks these offsets");
@@ -87,8 +88,8 @@ impl Download {
         for segment in self.done.iter().rev() {
             log.shard.forget_file(log.id, segment.base);
             for kind in KINDS {
-                let (from, to) =
-                    (self.temporary(segment.base, kind), log.file_path(segment.base, kind));
+                let from = self.temporary(segment.base, kind);
+                let to = log.file_path(segment.base, kind);
                 if kind == FileKind::TransactionIndex && !segment.has_aborted {
                     fs::remove_file(&from)
                         .await

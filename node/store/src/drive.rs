@@ -95,7 +95,8 @@ impl Drive {
         if self.commits() == Commits::Idle {
             return Duration::ZERO;
         }
-        let (mut pacer, now) = (lock(&self.pacer), now());
+        let mut pacer = lock(&self.pacer);
+        let now = now();
         pacer.worked(work, bytes.max(REQUEST_BYTES_MIN), now.before(took), now);
         pacer.paused_until(work).since(now)
     }
@@ -142,7 +143,8 @@ impl LogDir {
 impl Turn<'_> {
     /// Performs the request. The turn ends with it, or after [`TURN_MAX`].
     pub async fn run<T>(self, request: impl Future<Output = T>) -> T {
-        let (mut request, began) = (pin!(request), now());
+        let mut request = pin!(request);
+        let began = now();
         if let Some(result) = deadline(began.after(TURN_MAX), request.as_mut()).await {
             if let Some(work) = self.class.work() {
                 self.drive.worked(work, self.bytes, now().since(began));
@@ -167,7 +169,8 @@ impl Drop for Turn<'_> {
 
 impl Drop for Committing<'_> {
     fn drop(&mut self) {
-        let (drive, now) = (self.drive, turn_began());
+        let drive = self.drive;
+        let now = turn_began();
         drive.commits_until.store(now.after(COMMITS_EXPECTED_FOR).0, Relaxed);
         drive.commit_bytes.fetch_sub(self.bytes, Relaxed);
         if let Ok(mut pacer) = drive.pacer.try_lock() {

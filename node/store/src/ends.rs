@@ -107,7 +107,10 @@ impl Ends {
 
     /// The log was truncated: it is flushed, and ends at `end`.
     pub fn truncate(&mut self, end: Offset) {
-        (self.written, self.flushed, self.journaled, self.durable) = (end, end, end, end);
+        self.written = end;
+        self.flushed = end;
+        self.journaled = end;
+        self.durable = end;
         self.submitted = end;
         self.reported = self.reported.min(end);
     }

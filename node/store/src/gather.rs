@@ -21,9 +21,13 @@ where
     }
     let results: Rc<RefCell<Vec<Option<R>>>> = Rc::new(RefCell::new(Vec::new()));
     results.borrow_mut().resize_with(items.len(), || None);
-    let (left, done) = (Rc::new(Cell::new(items.len())), Rc::new(Notify::new()));
+    let left = Rc::new(Cell::new(items.len()));
+    let done = Rc::new(Notify::new());
     for (at, item) in items.into_iter().enumerate() {
-        let (job, results, left, done) = (job(item), results.clone(), left.clone(), done.clone());
+        let job = job(item);
+        let results = results.clone();
+        let left = left.clone();
+        let done = done.clone();
         spawn(async move {
             let result = job.await;
             results.borrow_mut()[at] = Some(result);

@@ -40,12 +40,14 @@ impl Log {
         below: Offset,
         bytes_max: usize,
     ) -> Result<ReadOut, ReadError> {
-        let (log, at) = (&self.0, self.0.dir());
+        let log = &self.0;
+        let at = self.0.dir();
         let hanging = &log.disk().hanging_reads;
         let progress = log.log_dir().progress();
         let is_refused =
             || hanging.borrow().contains(&log.id) || hanging.borrow().len() >= HANGING_LOGS_MAX;
-        let (mut read, mut seconds) = (pin!(self.read(from, below, bytes_max, false)), 0);
+        let mut read = pin!(self.read(from, below, bytes_max, false));
+        let mut seconds = 0;
         while !is_refused() && seconds < HANGS_AFTER_SECONDS {
             let reads = progress.reads();
             if let Some(read) = deadline(now().after(Duration::from_secs(1)), read.as_mut()).await {

@@ -135,7 +135,8 @@ pub(crate) fn missing(path: &Path, id: Uuid) -> StorageError {
 
 /// How many bits of two texts differ; a newline at the end does not count.
 fn bits_apart(one: &[u8], other: &[u8]) -> u32 {
-    let (one, other) = (one.trim_ascii_end(), other.trim_ascii_end());
+    let one = one.trim_ascii_end();
+    let other = other.trim_ascii_end();
     if one.len() != other.len() {
         return u32::MAX;
     }

@@ -70,7 +70,8 @@ impl Inner {
             // The task that changes the files is the caller, or waits for it.
             return self.rebuild_once(base, bytes).await;
         };
-        let (log, (done, rebuilt)) = (Rc::clone(self), oneshot());
+        let log = Rc::clone(self);
+        let (done, rebuilt) = oneshot();
         spawn(async move {
             let _ = done.send(log.rebuild_once(base, bytes).await);
             drop(reading);
@@ -103,7 +104,8 @@ impl Inner {
             let both = segment.largest.into_iter().chain(indexed.largest);
             segment.largest = both.max_by_key(|it| it.timestamp);
             let (_, index, times) = segment.seal(Timestamp::NONE);
-            let (aborted, lost_from) = (OnceCell::new(), Some(gap.start));
+            let aborted = OnceCell::new();
+            let lost_from = Some(gap.start);
             let indexes = Rc::new(Indexes { index, times, aborted, lost_from });
             self.shard.keep_grown_indexes(self.id, base, &indexes);
             return Ok(indexes);
@@ -137,7 +139,8 @@ impl Inner {
             let path = self.file_path(base, kind);
             |error: CorruptIndex| StorageError::Damaged { path, what: error.to_string() }
         };
-        let (offsets, times) = (FileKind::OffsetIndex, FileKind::TimeIndex);
+        let offsets = FileKind::OffsetIndex;
+        let times = FileKind::TimeIndex;
         let index =
             OffsetIndex::decode(base, &read(offsets).await?, bytes).map_err(damaged(offsets))?;
         let times = TimeIndex::decode(base, &read(times).await?).map_err(damaged(times))?;
@@ -146,8 +149,8 @@ impl Inner {
         if are_of_whole(log, bytes, (&index, &times), interval).await? {
             return Ok((index, times));
         }
-        let (path, what) =
-            (self.file_path(base, offsets), "it does not end with its segment".into());
+        let path = self.file_path(base, offsets);
+        let what = "it does not end with its segment".into();
         Err(StorageError::Damaged { path, what })
     }
 

@@ -188,13 +188,15 @@ impl Journal {
     /// Whether these pieces fit now. If the journal is getting full, starts to make room for later
     /// ones.
     pub fn has_room(self: &Rc<Self>, pieces: &[Piece]) -> bool {
-        let (bytes, mut books) = (framed_bytes(pieces), self.books.borrow_mut());
+        let bytes = framed_bytes(pieces);
+        let mut books = self.books.borrow_mut();
         books.groups = books.groups.saturating_add(1);
         if books.closed || books.groups <= GROUPS_BEFORE {
             return false;
         }
         books.demand.add(bytes, turn_began());
-        let (before, fits) = (books.current, books.choose_file(bytes));
+        let before = books.current;
+        let fits = books.choose_file(bytes);
         if books.current != before && books.files[before].is_used() {
             spawn(self.clone().confirm(before, books.files[before].generation));
         }
@@ -203,7 +205,8 @@ impl Journal {
             return true;
         }
         let could_fit = books.files.iter().any(|file| file.takes(PAGE_BYTES as u64, bytes));
-        let (count, in_use) = (books.files.len(), fits.then_some(books.current));
+        let count = books.files.len();
+        let in_use = fits.then_some(books.current);
         drop(books);
         let grows_in_time = self.grow() && fits;
         if could_fit && !grows_in_time {
@@ -352,7 +355,8 @@ impl Journal {
         let (file, position, stamp) = match self.books.borrow_mut().files.get_mut(at) {
             Some(file) if !file.is_torn => {
                 file.used = file.used.max(file.position + PAGE_BYTES as u64);
-                let (generation, number) = (file.generation, file.frames);
+                let generation = file.generation;
+                let number = file.frames;
                 (file.file.clone(), file.position, Stamp { generation, number, settled: number })
             }
             Some(_) | None => return false,
@@ -464,8 +468,11 @@ impl Journal {
             file.oldest_segments.clear();
             file.new_logs.clear();
             file.marks.clear();
-            (file.is_torn, file.settled) = (false, 1);
-            (file.generation, file.frames, file.is_awaited) = (generation, 1, false);
+            file.is_torn = false;
+            file.settled = 1;
+            file.generation = generation;
+            file.frames = 1;
+            file.is_awaited = false;
             file.position = PAGE_BYTES as u64;
         }
         deleted.retain(|_, log| files.iter().any(|file| file.logs.contains_key(log)));
@@ -483,7 +490,8 @@ impl Journal {
             Some((false, true, used)) => {
                 self.write_zeros(file, &zeros(), PAGE_BYTES as u64, used).await?;
                 if let Some(file) = self.books.borrow_mut().files.get_mut(at) {
-                    (file.used, file.is_to_erase) = (file.position, false);
+                    file.used = file.position;
+                    file.is_to_erase = false;
                 }
             }
             Some((false, false, _)) | None => {}

@@ -80,7 +80,8 @@ async fn frame(
     stamp: Stamp,
 ) -> Result<Buffer, StorageError> {
     let batches = piece.read().await?;
-    let (segment, position) = (piece.segment, piece.position);
+    let segment = piece.segment;
+    let position = piece.position;
     let place = Place { topic_id: *topic_id, topic, index: *index, segment, position };
     let mark = piece.missing.mark();
     let heads = FRAME_HEAD_BYTES + place.head_bytes() + mark.map_or(0, |_| MARK_BYTES);

@@ -259,9 +259,11 @@ impl Loader<'_> {
         if let Some(from) = scan_from {
             self.producers_at(plan, from).await?;
         }
-        let (mut active, mut end) = (None, last.base);
+        let mut active = None;
+        let mut end = last.base;
         for at in 0..plan.segments.len() {
-            let (planned, is_last) = (plan.segments[at], at + 1 == plan.segments.len());
+            let planned = plan.segments[at];
+            let is_last = at + 1 == plan.segments.len();
             if scan_from.is_none_or(|from| planned.base < from) && !is_last {
                 self.sealed.push(Segment {
                     base: planned.base,
@@ -317,7 +319,8 @@ impl Loader<'_> {
         planned: &mut recovery::PlannedSegment,
         next_base: Option<Offset>,
     ) -> Result<(Active, Offset, End), StorageError> {
-        let (base, is_last) = (planned.base, next_base.is_none());
+        let base = planned.base;
+        let is_last = next_base.is_none();
         let (file, path) = self.open(base).await?;
         let scanner = Scanner::new(base, 0, base, planned.file_bytes, true);
         let mut newest_bytes = 0;
@@ -387,7 +390,8 @@ impl Loader<'_> {
         scan: &SegmentScan,
         path: &Path,
     ) -> Result<(), StorageError> {
-        let (end, (ended, good)) = (scan.next_offset(), scan.ended());
+        let end = scan.next_offset();
+        let (ended, good) = scan.ended();
         if let End::OldFormat(version) = ended {
             return Err(StorageError::OldFormat { path: path.to_owned(), version });
         }
@@ -447,7 +451,8 @@ impl Loader<'_> {
             if from > 0 && good == from {
                 // No batch where the index says there is one: the index is not believed.
                 warn!(log = %self.found.path.display(), %base, "index does not match its segment: rebuilding it");
-                (segment, from) = (Active::new(base, planned.modified), 0);
+                segment = Active::new(base, planned.modified);
+                from = 0;
                 continue;
             }
             self.must_be_whole(planned, None, &scan, &path)?;
@@ -487,7 +492,8 @@ impl Loader<'_> {
         }
         let aborted = segment.aborted.clone();
         let (segment, index, times) = segment.seal(wall_clock());
-        let (snapshot, epochs) = (self.producers.snapshot(), self.epochs.take_dirty());
+        let snapshot = self.producers.snapshot();
+        let epochs = self.epochs.take_dirty();
         let sealed = Sealed { segment, index, times, aborted, next: next_base, snapshot, epochs };
         self.sealed.push(segment);
         if self.unstored.is_empty() {
@@ -545,7 +551,8 @@ impl Loader<'_> {
         end: Offset,
         remote: Option<RemotePart>,
     ) -> Result<Loaded, StorageError> {
-        let (path, mut start) = (self.found.path, self.found.start);
+        let path = self.found.path;
+        let mut start = self.found.start;
         if let Some((why, at)) = self.dropped.why {
             warn!(
                 log = %path.display(), offset = %at, bytes = self.dropped.bytes,
@@ -605,7 +612,8 @@ impl Loader<'_> {
         let Self { sealed, epochs, producers, undecided, .. } = self;
         let opened =
             Opened { sealed, active, start, local_start, end, epochs, producers, undecided };
-        let (unstored, gave_up) = (self.unstored, self.may_cut);
+        let unstored = self.unstored;
+        let gave_up = self.may_cut;
         Ok(Loaded {
             opened,
             writer,

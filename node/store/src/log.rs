@@ -96,7 +96,8 @@ impl Log {
             flowstone_log::Appended::Duplicate(known) => return Ok(state.retried(&batch, known)),
         };
         let Checked { bytes, log_append_time, .. } = batch;
-        let (base_offset, last_offset) = (placed.base_offset, placed.last_offset);
+        let base_offset = placed.base_offset;
+        let last_offset = placed.last_offset;
         let log_start = state.core.start();
         drop(state);
         self.write_placed(bytes, placed, epoch);
@@ -129,7 +130,8 @@ impl Log {
         if let Some(sealed) = placed.sealed {
             state.seal(*sealed);
         }
-        let (base, last) = (placed.base_offset, placed.last_offset);
+        let base = placed.base_offset;
+        let last = placed.last_offset;
         self.0.enqueue(&mut state, Waiting { bytes, begins: base, base, last, epoch });
         self.0.count_indexes(&mut state);
         drop(state);

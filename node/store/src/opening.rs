@@ -68,7 +68,9 @@ impl Store {
         watcher: Rc<dyn Watcher>,
         is_apart: bool,
     ) -> Result<Log, StorageError> {
-        let (shard, topic, id) = (&self.0, Arc::clone(&spec.topic), spec.id);
+        let shard = &self.0;
+        let topic = Arc::clone(&spec.topic);
+        let id = spec.id;
         // Before it waits for its turn: the topic may be deleted meanwhile, and the next one of this name waits for this log.
         let at = loop {
             while shard.config.dirs.iter().any(|dir| dir.has_before(&topic, id)) {
@@ -100,7 +102,8 @@ impl Store {
         watcher: Rc<dyn Watcher>,
         is_apart: bool,
     ) -> Result<Log, StorageError> {
-        let (shard, dir) = (&self.0, &self.0.config.dirs[at]);
+        let shard = &self.0;
+        let dir = &self.0.config.dirs[at];
         let LogSpec { topic, id, config, leader_epoch, whereabouts: _ } = spec;
         shard.committers[at].journal.release_deleted(id, || !shard.closed.get()).await?;
         let (_permit, class) = shard.turn_to_open(at, id).await;
@@ -158,8 +161,10 @@ impl Store {
                     _ => None,
                 };
                 home::create(dir, &path, &topic, id.index, id.topic, class).await?;
-                let (opened, writer) = (Opened::empty(wall_clock()), Writer::new(Offset::ZERO));
-                let (unstored, cleaned) = (Vec::new(), Checkpoint::default());
+                let opened = Opened::empty(wall_clock());
+                let writer = Writer::new(Offset::ZERO);
+                let unstored = Vec::new();
+                let cleaned = Checkpoint::default();
                 load::Loaded {
                     opened,
                     writer,
@@ -213,7 +218,8 @@ impl Store {
         watcher: Rc<dyn Watcher>,
         is_apart: bool,
     ) -> Log {
-        let (shard, Identity { dir: at, path, topic, id }) = (&self.0, identity);
+        let shard = &self.0;
+        let Identity { dir: at, path, topic, id } = identity;
         let number = shard.next_id.get();
         shard.next_id.set(number + 1);
         let log = Log(Rc::new(Inner {
@@ -265,7 +271,9 @@ impl Shard {
 
     /// Which directory a partition is in or, if it is in none, should be in.
     async fn dir_of(&self, spec: &LogSpec) -> Result<usize, StorageError> {
-        let (dirs, topic, id) = (&self.config.dirs, &*spec.topic, spec.id);
+        let dirs = &self.config.dirs;
+        let topic = &*spec.topic;
+        let id = spec.id;
         // As in Kafka: while the directory is offline that the metadata names, another one may have an older log only.
         if let Some(at) = self.named_offline(spec.whereabouts)? {
             return Ok(at);
@@ -308,8 +316,10 @@ impl Shard {
             }
         };
         for at in own.into_iter().filter(|at| *at != chosen) {
-            let (path, used) = (self.home(at, topic, id), self.home(chosen, topic, id));
-            let (path, used) = (path.display(), used.display());
+            let path = self.home(at, topic, id);
+            let used = self.home(chosen, topic, id);
+            let path = path.display();
+            let used = used.display();
             match self.put_aside(at, topic, id).await {
                 Ok(stray) => {
                     dirs[at].forget(topic, id.index);

@@ -36,7 +36,8 @@ impl Files<'_> {
         let nexts = self.segments.iter().skip(1).map(|(next, _)| *next).chain([at]);
         let first = self.segments.iter().zip(nexts).find(|(_, next)| *next > self.start);
         if from < first.map_or(at, |((base, _), _)| at.min(*base)) {
-            (producers, from) = (ProducerState::default(), Offset::ZERO);
+            producers = ProducerState::default();
+            from = Offset::ZERO;
         }
         for (position, (base, bytes)) in self.segments.iter().enumerate() {
             let next = self.segments.get(position + 1).map_or(at, |(next, _)| *next);

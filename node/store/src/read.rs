@@ -332,7 +332,8 @@ fn waiting(pending: &std::collections::VecDeque<Pending>, wanted: Wanted) -> Rea
         if batch.last >= wanted.below {
             break;
         }
-        let (len, is_first) = (batch.bytes.len(), out.bytes == 0);
+        let len = batch.bytes.len();
+        let is_first = out.bytes == 0;
         if out.bytes + len > wanted.bytes_max && !(is_first && wanted.at_least_one) {
             out.left_out = if is_first { len } else { 0 };
             break;
@@ -390,7 +391,8 @@ impl Inner {
             {
                 // This batch's base offset may be damaged, and the read would then skip it. Only
                 // the previous batch can show that, so start at the previous index entry.
-                (place.position, place.is_indexed) = (earlier, earlier > 0);
+                place.position = earlier;
+                place.is_indexed = earlier > 0;
                 continue;
             }
             let found = cut(&window, wanted, Some(&place.segment()));
@@ -409,7 +411,8 @@ impl Inner {
                 CutEnd::Window(bytes)
                     if at == place.limit || is_within(bytes) && !is_file_short =>
                 {
-                    (place.position, place.is_indexed) = (at, false);
+                    place.position = at;
+                    place.is_indexed = false;
                     read_bytes = read_bytes.max(bytes + PAGE_BYTES);
                 }
                 CutEnd::Enough | CutEnd::Window(_) | CutEnd::NoBatch => {
@@ -483,7 +486,8 @@ impl Inner {
         let file = self.shard.file(self, base, false).await?;
         let position = positions.start;
         let page = position - position % PAGE_BYTES as u64;
-        let (skip, wanted) = ((position - page) as usize, (positions.end - page) as usize);
+        let skip = (position - page) as usize;
+        let wanted = (positions.end - page) as usize;
         let (permits, class) = match need {
             Need::Now => (&self.disk().reading, Class::Fetch),
             Need::Later => (&self.disk().reading_ahead, Class::ReadAhead),
@@ -508,7 +512,8 @@ impl Inner {
             });
         }
         read?;
-        let (end, memory) = (buffer.len().min(wanted), buffer.capacity());
+        let end = buffer.len().min(wanted);
+        let memory = buffer.capacity();
         if end <= skip {
             return Err(self.corrupt(base, position, Offset(-1)));
         }

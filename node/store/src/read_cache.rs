@@ -133,7 +133,8 @@ impl Inner {
         positions: Range<u64>,
         need: Need,
     ) -> Rc<Piece> {
-        let (mut cache, key) = (self.shard.reads.borrow_mut(), (self.id, base, positions.start));
+        let mut cache = self.shard.reads.borrow_mut();
+        let key = (self.id, base, positions.start);
         if let Some((_, piece)) = cache.pieces.range((self.id, base, 0)..=key).next_back()
             && piece.end > positions.start
         {
@@ -158,7 +159,8 @@ impl Inner {
     }
 
     async fn read_piece(self: Rc<Self>, piece: Rc<Piece>, need: Need) {
-        let ((_, base, start), mut read) = (piece.key, None);
+        let (_, base, start) = piece.key;
+        let mut read = None;
         if Rc::strong_count(&piece) > 1
             && let Some(_reading) = self.tasks.try_begin(Activity::Read)
         {
@@ -178,7 +180,8 @@ impl Inner {
         base: Offset,
         positions: Range<u64>,
     ) -> Result<Window, ReadError> {
-        let (mut at, mut parts) = (positions.start, Vec::new());
+        let mut at = positions.start;
+        let mut parts = Vec::new();
         while at < positions.end {
             let piece = self.piece(base, at..positions.end, Need::Now);
             let Some(mut part) = piece.bytes_from(at).await.transpose()? else {

@@ -68,12 +68,14 @@ pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, Sto
             warn!(%error, "loss accepted by the operator: partitions may lack acknowledged records");
         }
     }
-    let (partitions, dir_path) = (pieces.len(), Rc::<Path>::from(dir));
+    let partitions = pieces.len();
+    let dir_path = Rc::<Path>::from(dir);
     // First: the pieces of a deleted topic of the same name must find a directory that does not change.
     let not_created = create_directories(&dir_path, entries, &pieces).await;
     let redone =
         gather_bounded(pieces.into_iter().collect(), AT_ONCE, |(partition, mut pieces)| {
-            let (dir, error) = (dir_path.clone(), not_created.get(&partition).cloned());
+            let dir = dir_path.clone();
+            let error = not_created.get(&partition).cloned();
             async move {
                 // Stable: what was journaled twice at one place is the same.
                 pieces.sort_by_key(|piece| (piece.segment, piece.position));
@@ -84,8 +86,10 @@ pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, Sto
                 (partition, pieces, done)
             }
         });
-    let (mut bytes, mut ends) = (0, BTreeMap::new());
-    let (mut offline, mut kept) = (NotRedone::new(), Pieces::new());
+    let mut bytes = 0;
+    let mut ends = BTreeMap::new();
+    let mut offline = NotRedone::new();
+    let mut kept = Pieces::new();
     for (partition, pieces, outcome) in redone.await {
         match outcome {
             Ok(done) => {
@@ -197,7 +201,8 @@ async fn redo_partition(
             if let Piece { lost: Some(end), position, len, .. } = row[0] {
                 // The segment may hold these batches. If not, the file must be long enough that recovery finds a hole, not
                 // the end of the log.
-                (done.end, reach) = (done.end.max(Some(end)), reach.max(position + len as u64));
+                done.end = done.end.max(Some(end));
+                reach = reach.max(position + len as u64);
             } else {
                 done.end = done.end.max(write_row(&file, &log, row).await?);
             }

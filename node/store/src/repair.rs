@@ -115,7 +115,9 @@ struct Repair<'a, S> {
 impl<S: Sources> Repair<'_, S> {
     /// Repairs as many holes as possible. Returns the reason for the first hole that stays.
     async fn run(&mut self) -> Result<(), Unrepaired> {
-        let (log, span, mut substitutes) = (self.log, self.span, Vec::new());
+        let log = self.log;
+        let span = self.span;
+        let mut substitutes = Vec::new();
         let indexed = indexed_end(&log.path(), span.segment.base).await?;
         let lost_from = match log.shard.file(log, span.segment.base, false).await {
             Ok(file) => self.mend_holes(&file, &indexed, &mut substitutes).await?,
@@ -165,12 +167,16 @@ impl<S: Sources> Repair<'_, S> {
         indexed: &IndexedEnd,
         substitutes: &mut Vec<(Substitute, NodeId)>,
     ) -> Result<Option<(u64, Offset)>, Unrepaired> {
-        let (log, mut survey) = (self.log, Survey::new(self.span, self.bytes_max));
-        let (mut window, mut first_error, mut held_bytes) = (Bytes::new(), None, 0);
+        let log = self.log;
+        let mut survey = Survey::new(self.span, self.bytes_max);
+        let mut window = Bytes::new();
+        let mut first_error = None;
+        let mut held_bytes = 0;
         let lost_from = loop {
             let began = survey.position();
             let surveyed = survey.feed(&window, &log.state.borrow().core.epochs);
-            let (position, next) = (survey.position(), survey.next_offset());
+            let position = survey.position();
+            let next = survey.next_offset();
             let hole = match surveyed {
                 Ok(Surveyed::More(bytes)) => {
                     window = self.read(file, position, bytes).await?;
@@ -196,7 +202,8 @@ impl<S: Sources> Repair<'_, S> {
                 }
                 Ok((Mend::Substitute { batches, compacted_below }, from)) => {
                     held_bytes += batches.len();
-                    let (positions, offsets) = (hole.position..hole.end(), hole.offsets.clone());
+                    let positions = hole.position..hole.end();
+                    let offsets = hole.offsets.clone();
                     let fits = held_bytes <= self.bytes_max;
                     let found = (Substitute { positions, offsets, batches, compacted_below }, from);
                     substitutes.extend(fits.then_some(found));
@@ -234,16 +241,19 @@ impl<S: Sources> Repair<'_, S> {
         };
         let last = headers(std::slice::from_ref(&batches)).last();
         let next = last.map_or(hole.offsets.end, |(_, header)| header.last_offset().plus(1));
-        let (bytes, offsets) = (self.span.segment.bytes, hole.offsets.start..next);
+        let bytes = self.span.segment.bytes;
+        let offsets = hole.offsets.start..next;
         let positions = hole.position.min(bytes)..bytes;
-        (hole.position, hole.offsets.start) = (hole.position + batches.len() as u64, next);
+        hole.position += batches.len() as u64;
+        hole.offsets.start = next;
         Ok((Substitute { positions, offsets, batches, compacted_below }, from))
     }
 
     /// The batches that replace a hole, and the broker that has sent the last of them. One replica
     /// may be compacted further than another, so each broker is tried as the first one.
     async fn find_stand_in(&self, hole: &Hole) -> Result<(Mend, NodeId), Unrepaired> {
-        let (mut brokers, mut reasons) = (self.sources.brokers(), Vec::new());
+        let mut brokers = self.sources.brokers();
+        let mut reasons = Vec::new();
         for _ in 0..brokers.len() {
             match self.ask_in_turn(hole, &brokers).await? {
                 Ok(found) => return Ok(found),
@@ -261,8 +271,10 @@ impl<S: Sources> Repair<'_, S> {
         hole: &Hole,
         brokers: &[NodeId],
     ) -> Result<Result<(Mend, NodeId), String>, Stop> {
-        let (log, mut stand_in) = (Log(self.log.clone()), StandIn::new(hole, self.bytes_max));
-        let (mut at, mut failures_left) = (0, 0);
+        let log = Log(self.log.clone());
+        let mut stand_in = StandIn::new(hole, self.bytes_max);
+        let mut at = 0;
+        let mut failures_left = 0;
         while let Some(from) = stand_in.wanted() {
             let fetch = self.sources.fetch(brokers[at], from.max(log.log_start()));
             let added = self.unless_outdated(fetch).await?.and_then(|fetched| {
@@ -297,12 +309,14 @@ impl<S: Sources> Repair<'_, S> {
         let start = ((skip + first) / PAGE_BYTES * PAGE_BYTES).saturating_sub(skip);
         let end = ((skip + last + 1).next_multiple_of(PAGE_BYTES) - skip).min(batches.len());
 
-        let (log, base) = (self.log, self.span.segment.base);
+        let log = self.log;
+        let base = self.span.segment.base;
         let _step = self.unless_outdated(log.tasks.begin(Activity::PassStep)).await?;
         let _swap = log.tasks.begin(Activity::Swap).await;
         self.check()?;
         // Direct I/O is not used here: it writes only whole pages, and so could lengthen the file.
-        let (path, options) = (log.log_path(base), OpenOptions { write: true, ..<_>::default() });
+        let path = log.log_path(base);
+        let options = OpenOptions { write: true, ..<_>::default() };
         let file =
             File::open(&path, options).await.map_err(StorageError::io(Action::Open, &path))?;
         let written = file.write_at(vec![batches.slice(start..end)], hole.position + start as u64);
@@ -314,7 +328,8 @@ impl<S: Sources> Repair<'_, S> {
     }
 
     fn count(&mut self, offsets: &Range<Offset>, from: NodeId) {
-        let (log, path) = (self.log, self.log.log_path(self.span.segment.base));
+        let log = self.log;
+        let path = self.log.log_path(self.span.segment.base);
         self.outcome.has_mended = true;
         log.shard.repairs.set(log.shard.repairs.get() + 1);
         info!(path = %path.display(), first_offset = %offsets.start, last_offset = %offsets.end.plus(-1), broker = from.0, "damaged records were replaced from another replica. Check the disk");
@@ -353,7 +368,8 @@ impl<S: Sources> Repair<'_, S> {
 
     /// Whether the repair may go on.
     fn check(&self) -> Result<(), Stop> {
-        let (log, state) = (self.log, self.log.state.borrow());
+        let log = self.log;
+        let state = self.log.state.borrow();
         let is_online = state.goes_on() && log.dir_failure().is_none() && !log.shard.closed.get();
         let is_current = state.cleaning.is_untruncated() && state.core.has_spans(&[self.span]);
         let may_go_on = is_online && is_current && log.tasks.may_begin(Activity::Repair);

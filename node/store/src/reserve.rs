@@ -184,7 +184,8 @@ pub(crate) async fn with_space_at_start<T>(
     let list =
         async |path: &Path| fs::read_dir(path).await.map_err(StorageError::io(Action::List, path));
     for entry in list(dir).await? {
-        let (name, path) = (&entry.name, dir.join(&entry.name));
+        let name = &entry.name;
+        let path = dir.join(&entry.name);
         if name == names::RESERVE {
             fs::remove_file(&path).await.map_err(StorageError::io(Action::Remove, &path))?;
         } else if !entry.is_dir && name.starts_with(names::JOURNAL) {

@@ -167,7 +167,8 @@ async fn forget(log: &Rc<Inner>, count: usize) -> Result<(), ReadError> {
         state.core.sealed()[..count].iter().take_while(|segment| segment.base < kept).count();
     let gone: Vec<Offset> = state.core.forget(count).iter().map(|s| s.base).collect();
     state.sealing.retain(|base, _| !gone.contains(base));
-    let (start, local) = (state.core.start(), state.core.local_start());
+    let start = state.core.start();
+    let local = state.core.local_start();
     drop(state);
     log.store_sealed(); // Others wanted to, perhaps, while the producers were stored.
     log.note();

@@ -72,7 +72,8 @@ impl SegmentScan {
             let what = format!("{} bytes at {page}, {} were expected", buffer.len(), skip + least);
             return Err(StorageError::Damaged { path: self.path.clone(), what });
         }
-        (self.window, self.window_at) = (buffer.freeze(), page);
+        self.window = buffer.freeze();
+        self.window_at = page;
         Ok(())
     }
 }
@@ -86,7 +87,8 @@ pub(crate) async fn are_of_whole(
     (index, times): (&OffsetIndex, &TimeIndex),
     interval_bytes: u32,
 ) -> Result<bool, StorageError> {
-    let (base, from) = (times.base(), u64::from(index.last_position()));
+    let base = times.base();
+    let from = u64::from(index.last_position());
     let latest = times.last().map_or(Timestamp::NONE, |latest| latest.timestamp);
     let reach = from + UNINDEXED_BYTES_MAX.max(u64::from(interval_bytes));
     let mut scan = SegmentScan::open(file, path, Scanner::new(base, from, base, bytes, true));

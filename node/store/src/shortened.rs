@@ -56,7 +56,8 @@ pub(crate) async fn indexed_end(path: &Path, base: Offset) -> Result<IndexedEnd,
             read => read,
         }
     };
-    let (index, times) = (read(FileKind::OffsetIndex).await?, read(FileKind::TimeIndex).await?);
+    let index = read(FileKind::OffsetIndex).await?;
+    let times = read(FileKind::TimeIndex).await?;
     Ok(IndexedEnd::decode(base, &index, &times))
 }
 
@@ -70,7 +71,9 @@ pub(crate) async fn create_missing(
     files: &[recovery::Found],
     start: Offset,
 ) -> Result<Vec<recovery::Found>, StorageError> {
-    let (mut logs, mut indexed, mut created) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut logs = BTreeMap::new();
+    let mut indexed = Vec::new();
+    let mut created = Vec::new();
     for file in files {
         match classify(&file.name) {
             Named::Segment(base, FileKind::Log) => logs.extend([(base, file.bytes)]),

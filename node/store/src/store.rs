@@ -215,7 +215,8 @@ impl Shard {
 
     /// A committer for one log of a directory.
     pub fn new_committer(&self, at: usize) -> Rc<Committer> {
-        let (dir, direct_io) = (self.config.dirs[at].clone(), self.config.direct_io);
+        let dir = self.config.dirs[at].clone();
+        let direct_io = self.config.direct_io;
         Committer::start(Journal::new(dir.clone(), direct_io, 0), Meter::new(dir), &self.config)
     }
 

@@ -103,7 +103,8 @@ impl Run {
         pages.extend_with_zeros(bytes.next_multiple_of(PAGE_BYTES));
         let pages_at = start - before.len() as u64;
         assert!(pages_at.is_multiple_of(PAGE_BYTES as u64));
-        let (end, built) = (pages_at + bytes as u64, turn_began());
+        let end = pages_at + bytes as u64;
+        let built = turn_began();
         let pages = SharedBuffer::new(pages);
         Self { segment, first, next, start, end, pages_at, pages, built, allocated: built }
     }
@@ -239,12 +240,14 @@ impl Tail {
         if !last.has_room(bytes) {
             return None;
         }
-        let (used, zeros_end) = (last.range().end, last.pages.len());
+        let used = last.range().end;
+        let zeros_end = last.pages.len();
         let len = (used + bytes).next_multiple_of(PAGE_BYTES).max(zeros_end);
         let room = last.pages.rewrite(used..len)?;
         let next = copy_stamped(room, batches);
         room[bytes.max(zeros_end - used)..].fill(0);
-        let (end, pages) = (start + bytes as u64, last.pages.clone());
+        let end = start + bytes as u64;
+        let pages = last.pages.clone();
         Some(Run { first, next, start, end, pages, built: turn_began(), ..*last })
     }
 
@@ -258,7 +261,8 @@ impl Tail {
         let count = self.runs.range(..end).rev().take_while(is_small).count();
         for at in (end - count..end).step_by(MERGED_RUNS).take(count / MERGED_RUNS).rev() {
             let small: Vec<Run> = self.runs.drain(at..at + MERGED_RUNS).collect();
-            let (first, Run { next, end, .. }) = (&small[0], &small[MERGED_RUNS - 1]);
+            let first = &small[0];
+            let Run { next, end, .. } = &small[MERGED_RUNS - 1];
             let mut pages = self.buffer((end - first.pages_at) as usize);
             pages.extend_from_slice(&first.pages[..first.range().start]);
             for run in &small {
@@ -307,7 +311,8 @@ impl Tail {
             && last.start >= run.pages_at
         {
             assert_eq!(last.end, run.start, "runs follow each other");
-            (run.start, run.first) = (last.start, last.first);
+            run.start = last.start;
+            run.first = last.first;
             self.memory -= last.memory();
             self.runs.pop_back();
         }
@@ -420,7 +425,8 @@ impl Tail {
             }
             let at_least_one = wanted.at_least_one && out.bytes == 0;
             let bytes_max = wanted.bytes_max.saturating_sub(out.bytes);
-            let (at, batches) = (range.start, &run.pages[range]);
+            let at = range.start;
+            let batches = &run.pages[range];
             let found = cut(batches, Wanted { bytes_max, at_least_one, ..wanted }, None);
             out.push(&found, run.memory(), |it| run.pages.slice(at + it.start..at + it.end));
             match found.end {
@@ -452,7 +458,9 @@ mod tests {
     impl Writer {
         /// Builds a batch of `len` bytes. Returns whether that happened in place.
         fn append(&mut self, len: usize) -> bool {
-            let (base, epoch, start) = (Offset(self.next), LeaderEpoch(3), self.expected.len());
+            let base = Offset(self.next);
+            let epoch = LeaderEpoch(3);
+            let start = self.expected.len();
             let mut bytes = vec![self.next as u8 | 0x80; len];
             let batch =
                 Waiting { bytes: bytes.clone().into(), begins: base, base, last: base, epoch };
@@ -508,7 +516,8 @@ mod tests {
                 writer.append(1024);
             }
             writer.write(0, 0);
-            let (tail, now) = (&writer.tail, turn_began());
+            let tail = &writer.tail;
+            let now = turn_began();
             let kib: Vec<_> = tail.runs.iter().map(|run| run.memory() >> 10).collect();
             assert_eq!((kib, tail.memory()), (vec![4, 8, 16, 32, 32, 32], 124 << 10));
             assert_eq!(tail.room_to_grow(1024, now), GROWING_BYTES_MAX);
@@ -523,7 +532,8 @@ mod tests {
             let mut writer = Writer::default();
             writer.append(1024);
             let last = writer.tail.runs.back().unwrap();
-            let (read, before) = (last.slice(last.start, last.end), last.batches().to_vec());
+            let read = last.slice(last.start, last.end);
+            let before = last.batches().to_vec();
             assert!(writer.append(1024));
             assert_eq!(read, before);
             writer.write(0, 0);

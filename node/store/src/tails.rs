@@ -69,7 +69,8 @@ impl Tails {
 
     /// The log that loses a run next, if the tails take more than `room`.
     fn next_to_shrink(&self, room: usize) -> Option<u64> {
-        let ([read_bytes, unread_bytes, _], [read, unread, _]) = (self.memory, &self.by_age);
+        let [read_bytes, unread_bytes, _] = self.memory;
+        let [read, unread, _] = &self.by_age;
         if read_bytes + unread_bytes <= room {
             return None;
         }
@@ -96,7 +97,8 @@ impl Shard {
 
     /// Evicts runs while the tails take more than `room`.
     pub fn shrink_tails(&self, room: usize) {
-        let (mut tails, logs) = (self.tails.borrow_mut(), self.logs.borrow());
+        let mut tails = self.tails.borrow_mut();
+        let logs = self.logs.borrow();
         while let Some(log) = tails.next_to_shrink(room) {
             let Some(Log(inner)) = logs.get(&log) else {
                 tails.remove(log);

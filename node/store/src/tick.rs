@@ -37,7 +37,8 @@ impl Store {
     /// Does what is due; the shard calls it about once a second. `time` is [`flowstone_runtime::guarded_clock`]. Returns when it is
     /// done, where no disk hangs.
     pub async fn tick(&self, time: Timestamp) {
-        let (shard, began) = (self.shard(), now());
+        let shard = self.shard();
+        let began = now();
         for at in 0..shard.config.dirs.len() {
             shard.follow_dir(at);
             shard.config.dirs[at].follow_space();
@@ -68,7 +69,8 @@ impl Store {
 
     /// The housekeeping of one log directory.
     async fn keep(&self, at: usize, time: Timestamp) {
-        let (shard, began) = (self.shard(), now());
+        let shard = self.shard();
+        let began = now();
         let disk = &shard.disks[at];
         self.remove_due(at).await;
         shard.committers[at].journal.erase_step();
@@ -109,7 +111,8 @@ impl Store {
 
     /// Notes this shard's offsets if they are due, or if another shard is about to write the checkpoints.
     fn note_for_checkpoint(&self, at: usize, now: Instant) {
-        let (config, disk) = (&self.shard().config, &self.shard().disks[at]);
+        let config = &self.shard().config;
+        let disk = &self.shard().disks[at];
         let mut pause = millis(config.checkpoint_ms);
         if disk.has_new_high_watermarks.get() {
             pause = pause.min(millis(config.high_watermark_checkpoint_ms));

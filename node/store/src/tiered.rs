@@ -77,7 +77,8 @@ impl Log {
     /// The segments from the local start on. The last one is the active segment.
     pub fn local_segments(&self) -> Vec<Segment> {
         let core = &self.0.state.borrow().core;
-        let (first, active) = (core.locate(core.local_start()).base, core.active());
+        let first = core.locate(core.local_start()).base;
+        let active = core.active();
         let sealed = core.sealed().iter().filter(|segment| segment.base >= first);
         sealed.copied().chain([active.describe(active.created)]).collect()
     }
@@ -184,7 +185,8 @@ impl SegmentReader {
     }
 
     async fn read_checked(&mut self, log: &Inner) -> Result<Bytes, ReadError> {
-        let (from, bytes) = (self.scanner.position(), self.scanner.file_bytes());
+        let from = self.scanner.position();
+        let bytes = self.scanner.file_bytes();
         let (segment, end) = log.state.borrow().sealed_at(self.base)?;
         if (segment.bytes, end) != (self.file_bytes, self.end) {
             return Err(ReadError::NotLocal(self.base)); // It was compacted or truncated.
@@ -220,7 +222,8 @@ impl SegmentReader {
 
     /// The file's bytes from the scanner's position on.
     async fn window(&self, log: &Inner) -> Result<Bytes, ReadError> {
-        let (position, drive) = (self.scanner.position(), log.log_dir().drive());
+        let position = self.scanner.position();
+        let drive = log.log_dir().drive();
         let skip = position as usize % PAGE_BYTES;
         let page = position - skip as u64;
         // A page more has the next header, which tells how much the next read needs.
@@ -273,7 +276,8 @@ async fn batch_bytes(
     end: Offset,
     near_end: u64,
 ) -> Result<u64, StorageError> {
-    let (base, bytes) = (segment.base, segment.bytes);
+    let base = segment.base;
+    let bytes = segment.bytes;
     let file = log.shard.file(log, base, false).await?;
     let mut scan = SegmentScan::open(
         file,

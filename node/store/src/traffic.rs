@@ -15,7 +15,8 @@ pub struct LogTraffic {
 impl Store {
     /// The logs that had traffic since the last call.
     pub fn take_traffic(&self) -> Vec<(Log, LogTraffic)> {
-        let (ids, logs) = (self.0.with_traffic.take(), self.0.logs.borrow());
+        let ids = self.0.with_traffic.take();
+        let logs = self.0.logs.borrow();
         let open = ids.iter().filter_map(|id| logs.get(id));
         open.map(|log| (log.clone(), log.0.traffic.take())).collect()
     }
@@ -38,7 +39,8 @@ impl Inner {
         if operations == 0 && more.operations > 0 {
             self.shard.with_traffic.borrow_mut().insert(self.id);
         }
-        let (operations, bytes) = (operations + more.operations, bytes + more.bytes);
+        let operations = operations + more.operations;
+        let bytes = bytes + more.bytes;
         self.traffic.set(LogTraffic { operations, bytes });
     }
 }

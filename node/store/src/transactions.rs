@@ -89,7 +89,8 @@ impl Log {
         range: &Range<Offset>,
     ) -> Result<Vec<AbortedTransaction>, ReadError> {
         self.must_have(range.start)?;
-        let (mut found, log) = (Vec::new(), &self.0);
+        let mut found = Vec::new();
+        let log = &self.0;
         let stored: Vec<Located> = {
             let state = log.state.borrow();
             let with_aborted = state.core.with_aborted(range.start);

@@ -183,7 +183,9 @@ pub(crate) async fn keep(log: &Inner) -> bool {
 impl Shard {
     /// The log directory whose kept log of this partition comes back. Other kept logs of the partition are removed.
     pub async fn choose_kept(&self, spec: &LogSpec) -> Result<Option<usize>, StorageError> {
-        let (dirs, topic, id) = (&self.config.dirs, &*spec.topic, spec.id);
+        let dirs = &self.config.dirs;
+        let topic = &*spec.topic;
+        let id = spec.id;
         let keeps =
             |at: &usize| dirs[*at].failure().is_none() && dirs[*at].kept().get(id).is_some();
         let mut keeping: Vec<usize> = (0..dirs.len()).filter(keeps).collect();

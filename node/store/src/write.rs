@@ -63,14 +63,16 @@ impl State {
     /// How many waiting batches from this index on form one run, and their bytes. A run never mixes
     /// batches that the journal already has with batches that it lacks.
     pub fn next_run(&self, from: usize) -> (usize, usize) {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for pending in self.pending.range(from..) {
             let Pending::Batch(batch) = pending else { break };
             let is_full = bytes + batch.bytes.len() > WRITE_BYTES_MAX - PAGE_BYTES;
             if count > 0 && (is_full || batch.begins == self.ends.submitted()) {
                 break;
             }
-            (count, bytes) = (count + 1, bytes + batch.bytes.len());
+            count += 1;
+            bytes += batch.bytes.len();
         }
         (count, bytes)
     }
@@ -495,7 +497,8 @@ impl Inner {
             // Release this log's bytes from the disk's limit on waiting bytes, so that they do not
             // block other logs.
             let waiting = state.room_waiting + state.room_in_flight;
-            (state.room_waiting, state.room_in_flight) = (0, 0);
+            state.room_waiting = 0;
+            state.room_in_flight = 0;
             drop(state);
             self.disk().room.give(waiting);
             self.watcher.stalled(error);

@@ -65,7 +65,8 @@ impl WriteBack {
     /// Starts write-back after the journal has taken `journaled_bytes`. It starts 1.5 times as many
     /// bytes, so that write-back catches up.
     pub fn keep_pace(&self, shard: &Shard, journaled_bytes: u64) {
-        let (allowed, mut started) = (journaled_bytes * 3 / 2, self.ahead_bytes.get());
+        let allowed = journaled_bytes * 3 / 2;
+        let mut started = self.ahead_bytes.get();
         while started < allowed
             && self.running.get() < LOGS_AT_ONCE
             && let Some(log) = self.next(shard)

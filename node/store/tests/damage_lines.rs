@@ -64,7 +64,8 @@ fn told_once_a_minute(harm: impl Fn(&Control, MachineId, &Path) + Copy + 'static
         let machine = world.machine("node");
         let control = world.control();
         world.boot(machine, 1, move |_| {
-            let (control, lines) = (control.clone(), Arc::clone(&lines));
+            let control = control.clone();
+            let lines = Arc::clone(&lines);
             async move {
                 let (_, store) = store_with(Path::new("/data"), |config| {
                     config.memory_bytes = 64 << 10;

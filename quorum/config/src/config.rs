@@ -74,7 +74,8 @@ impl Config {
         all_brokers: Option<&Overrides>,
         this_broker: Option<&Overrides>,
     ) -> (Self, Vec<String>) {
-        let (mut complaints, mut hidden) = (Vec::new(), self.layers.hidden.clone());
+        let mut complaints = Vec::new();
+        let mut hidden = self.layers.hidden.clone();
         let providers = self.providers();
         let mut admitted = |overrides: Option<&Overrides>| {
             let mut admitted = Overrides::new();
@@ -97,7 +98,8 @@ impl Config {
             }
             admitted
         };
-        let (dynamic_default, dynamic_broker) = (admitted(all_brokers), admitted(this_broker));
+        let dynamic_default = admitted(all_brokers);
+        let dynamic_broker = admitted(this_broker);
         let layers = Layers { hidden, dynamic_default, dynamic_broker, ..self.layers.clone() };
         let config = assemble(layers.clone(), self.is_dev)
             .unwrap_or_else(|_| self.with_what_fits(layers, &mut complaints));
@@ -116,7 +118,8 @@ impl Config {
         let mut left: Vec<_> = of_all.chain(own.into_iter().map(|set| (false, set))).collect();
         let mut config = assemble(wanted, self.is_dev).expect("the file alone is valid");
         loop {
-            let (before, mut refused) = (left.len(), Vec::new());
+            let before = left.len();
+            let mut refused = Vec::new();
             left.retain(|(for_all, (name, value))| {
                 let mut layers = config.layers.clone();
                 layers.dynamic(*for_all).insert(name.clone(), value.clone());
@@ -399,8 +402,8 @@ mod tests {
 
     #[test]
     fn a_shard_uses_only_the_references_that_were_read_for_it() {
-        let (config, key) =
-            (load("").unwrap().config, "listener.name.plaintext.ssl.keystore.location");
+        let config = load("").unwrap().config;
+        let key = "listener.name.plaintext.ssl.keystore.location";
         let texts = ["/${env:PASSWORD}".to_owned()];
         let set = Overrides::from([(key.to_owned(), texts[0].clone())]);
         let with = |references| config.with_references(references).with_dynamic(None, Some(&set));

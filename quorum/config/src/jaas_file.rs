@@ -56,8 +56,10 @@ impl JaasFile {
     ) -> Result<Self, (usize, &'static str)> {
         const FORM: &str = "write each section as NAME { MODULE required OPTION=\"VALUE\"; };";
         const UNSET: &str = "a value has ${...}, but KAFKA_OPTS does not set that property with -D";
-        let (mut sections, mut section) = (BTreeMap::new(), None);
-        let (mut rest, mut words) = (text, String::new());
+        let mut sections = BTreeMap::new();
+        let mut section = None;
+        let mut rest = text;
+        let mut words = String::new();
         let line = |rest: &str| 1 + text[..text.len() - rest.len()].matches('\n').count();
         while let Some(c) = rest.chars().next() {
             let length = token_length(rest, c);
@@ -117,7 +119,8 @@ fn expanded(mut quoted: &str, property: &dyn Fn(&str) -> Option<String>) -> Opti
 
 /// The value of `-Dname=value` in `KAFKA_OPTS`.
 fn system_property(outside: Outside, name: &str) -> Option<String> {
-    let (options, prefix) = ((outside.variable)("KAFKA_OPTS")?, format!("-D{name}="));
+    let options = (outside.variable)("KAFKA_OPTS")?;
+    let prefix = format!("-D{name}=");
     options.split_whitespace().rev().find_map(|it| it.strip_prefix(&prefix)).map(str::to_owned)
 }
 
@@ -132,7 +135,8 @@ mod tests {
 
     #[test]
     fn each_mechanism_gets_its_module() {
-        let (plain, scram) = (Plain.module(), ScramSha512.module());
+        let plain = Plain.module();
+        let scram = ScramSha512.module();
         let file = parse(&format!(
             "// The brokers; all.\nKafkaServer {{\n  {scram} required /* }} */ password=\"a;}}//\\\"\";\n  \
              {plain} required user_a=\"${{secret}}\";\n}};\napps.KafkaServer{{{plain} required;}};"

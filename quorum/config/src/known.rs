@@ -176,7 +176,8 @@ fn nearest(name: &str) -> Option<&'static str> {
     let length = name.chars().count();
     // Keys with a very different length cannot be similar. This also skips the comparison for a huge name.
     let as_long = |known: &&'static str| {
-        let (shorter, longer) = (length.min(known.len()), length.max(known.len()));
+        let shorter = length.min(known.len());
+        let longer = length.max(known.len());
         shorter * 10 >= longer * 7
     };
     let likeness =

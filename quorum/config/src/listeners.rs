@@ -124,7 +124,8 @@ pub(crate) fn parse_all(items: &[String], problems: &mut Vec<String>) -> Vec<End
 pub(crate) fn check_distinct(endpoints: &[Endpoint], ports_too: bool, problems: &mut Vec<String>) {
     for (at, second) in endpoints.iter().enumerate() {
         for first in &endpoints[..at] {
-            let (name, port) = (&second.listener, second.port);
+            let name = &second.listener;
+            let port = second.port;
             let two_families =
                 first.is_ipv4() && second.is_ipv6() || first.is_ipv6() && second.is_ipv4();
             if first.listener == *name && !(two_families && first.port == port) {

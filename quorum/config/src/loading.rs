@@ -200,7 +200,8 @@ impl Loading {
         let Some(outside) = outside else { return Ok(JaasFile::default()) };
         if let Some(path) = self.fixed.get(JAAS_FILE) {
             return JaasFile::read(path, outside).map_err(|why| {
-                let (place, text) = (self.places[JAAS_FILE].clone(), format!("{JAAS_FILE}: {why}"));
+                let place = self.places[JAAS_FILE].clone();
+                let text = format!("{JAAS_FILE}: {why}");
                 Problems(alloc::vec![Problem { place, text, may_pass: true }])
             });
         }
@@ -253,7 +254,8 @@ impl Loading {
     }
 
     fn note_missing(&mut self) {
-        let (roles, zookeeper) = ("process.roles", "zookeeper.connect");
+        let roles = "process.roles";
+        let zookeeper = "zookeeper.connect";
         if let Some(place) = self.places.get(zookeeper)
             && !self.seen.contains(roles)
         {

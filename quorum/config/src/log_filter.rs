@@ -52,8 +52,8 @@ impl LogLevel {
 impl LogFilter {
     /// Parses the value. Returns also the parts that are not valid. They have no effect: a node starts whatever it logs.
     pub(crate) fn read(text: &str) -> (Self, Vec<&str>) {
-        let (mut filter, mut wrong) =
-            (Self { level: LogLevel::Info, modules: Vec::new() }, Vec::new());
+        let mut filter = Self { level: LogLevel::Info, modules: Vec::new() };
+        let mut wrong = Vec::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let (module, level) = match part.split_once('=') {
                 Some((module, level)) => (Some(module.trim()), level.trim()),

@@ -48,7 +48,8 @@ pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
 pub fn parse(text: &str) -> Result<Vec<Property>, BadEscape> {
     let mut properties = Vec::new();
     let mut lines = natural_lines(text).into_iter().zip(1..).peekable();
-    let (mut logical, mut start) = (String::new(), 0);
+    let mut logical = String::new();
+    let mut start = 0;
     while let Some((natural, line)) = lines.next() {
         let is_skipped = if logical.is_empty() { is_blank_beside_key } else { is_blank };
         let natural = natural.trim_start_matches(is_skipped);

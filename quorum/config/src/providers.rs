@@ -167,7 +167,9 @@ impl Providers {
         if let Some(known) = self.known.0.get(text) {
             return known.clone();
         }
-        let (mut resolved, mut rest, mut found) = (String::new(), text, false);
+        let mut resolved = String::new();
+        let mut rest = text;
+        let mut found = false;
         while let Some((before, behind)) = rest.split_once("${") {
             resolved.push_str(before);
             let reference = behind.split_once('}').and_then(|(inside, after)| {
@@ -181,7 +183,8 @@ impl Providers {
                 continue;
             };
             resolved.push_str(&self.look_up(provider, place)?);
-            (rest, found) = (after, true);
+            rest = after;
+            found = true;
         }
         resolved.push_str(rest);
         Ok(found.then_some(resolved))

@@ -107,12 +107,13 @@ mod tests {
 
     #[test]
     fn every_key_has_its_lines() {
-        let (text, markdown) = (text(), markdown());
+        let text = text();
+        let markdown = markdown();
         let of_resources = topic_keys().chain(group_keys()).chain(client_metrics_keys());
         for key in server_keys().chain(of_resources) {
             let shown = key.treatment != Treatment::Internal;
-            let (in_text, in_markdown) =
-                (format!("\n  {}\n", key.name), format!("| `{}` |", key.name));
+            let in_text = format!("\n  {}\n", key.name);
+            let in_markdown = format!("| `{}` |", key.name);
             assert_eq!(text.contains(&in_text), shown, "{}", key.name);
             assert_eq!(markdown.contains(&in_markdown), shown, "{}", key.name);
         }

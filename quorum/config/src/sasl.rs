@@ -220,7 +220,8 @@ pub(crate) fn check(
                     server_key(ENABLED).and_then(|key| key.default.text()) == Some(text);
                 let hint =
                     if is_default { format!(" (the default of {ENABLED})") } else { String::new() };
-                let (module, mechanism) = (mechanism.module(), mechanism.name());
+                let module = mechanism.module();
+                let mechanism = mechanism.name();
                 let text = format!(
                     "listener {name} has {mechanism}{hint}, but no JAAS line: set {key} to {module} required{options}; \
                      or set {JAAS_FILE} to a JAAS file with that module in its section KafkaServer"

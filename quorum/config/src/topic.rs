@@ -73,7 +73,9 @@ impl Config {
         is_changed: impl Fn(&str) -> bool,
         for_all_brokers: bool,
     ) -> Result<(), String> {
-        let (providers, mut values, mut secret) = (self.providers(), Overrides::new(), Vec::new());
+        let providers = self.providers();
+        let mut values = Overrides::new();
+        let mut secret = Vec::new();
         let has_effect =
             |name: &str, text: &str| !is_fixed(name) && admit(&providers, name, text).is_ok();
         for (name, text) in set {

@@ -24,7 +24,8 @@ const END: Offset = Offset(1 << 21);
 const NOW: Instant = Instant(0);
 
 fn cluster() -> Image {
-    let (mut image, mut delta) = (Image::default(), Delta::default());
+    let mut image = Image::default();
+    let mut delta = Delta::default();
     let mut apply = |record: MetadataRecord| image.apply(record, &mut delta).expect("it fits");
     let levels = features::bootstrap_records(MetadataVersion::LATEST, &[]).expect("known");
     levels.into_iter().map(FeatureLevelRecord::into).for_each(&mut apply);

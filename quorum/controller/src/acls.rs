@@ -61,7 +61,8 @@ pub fn create_acls(
 /// The content of an ACL, without its id.
 fn said(acl: &AccessControlEntryRecord) -> (i8, &str, i8, &str, &str, i8, i8) {
     let AccessControlEntryRecord { resource_name, principal, host, .. } = acl;
-    let (resource, pattern) = (acl.resource_type, acl.pattern_type);
+    let resource = acl.resource_type;
+    let pattern = acl.pattern_type;
     (resource, resource_name, pattern, principal, host, acl.operation, acl.permission_type)
 }
 

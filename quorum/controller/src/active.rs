@@ -480,7 +480,8 @@ impl<A> Controller<A> {
                 (None, answer) => effects.extend(answer.map(Effect::Answer)),
                 (Some(_), None) => {} // Nobody waits for an answer.
                 (Some(last), answer) => {
-                    let (end, image) = (last.end, last.image.clone());
+                    let end = last.end;
+                    let image = last.image.clone();
                     self.pending.push_back(Pending { end, image, answer });
                 }
             }
@@ -488,7 +489,8 @@ impl<A> Controller<A> {
         }
         assert!(!atomic || records.len() <= BATCH_RECORDS_MAX, "too much to take effect at once");
         self.appended = self.active.now;
-        let (base, version) = (self.active.end, self.active.image.metadata_version());
+        let base = self.active.end;
+        let version = self.active.image.metadata_version();
         self.active.apply(&records);
         self.active.complete_reassignments(&records);
         if self.active.invite_drain(&records) {
@@ -499,7 +501,8 @@ impl<A> Controller<A> {
         {
             self.next_balance = self.next_balance.min(self.active.now.after(BALANCE_DELAY));
         }
-        let (end, image) = (self.active.end, self.active.image.clone());
+        let end = self.active.end;
+        let image = self.active.image.clone();
         self.pending.push_back(Pending { end, image, answer });
         effects.push(Effect::Append(Append { base, records, atomic, version }));
     }

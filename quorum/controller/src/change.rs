@@ -120,7 +120,8 @@ impl<'a> Change<'a> {
 
     /// The record with all changes. `None` if nothing changes.
     pub fn build(mut self) -> Option<PartitionChangeRecord> {
-        let (before, version) = (self.before, self.image.metadata_version());
+        let before = self.before;
+        let version = self.image.metadata_version();
         let elr = self.image.feature(ELR_VERSION) > 0;
         let mut record = PartitionChangeRecord {
             partition_id: self.id.index,

@@ -138,7 +138,8 @@ fn alter<C>(
 
 fn check_changes<'a>(changes: impl Iterator<Item = (&'a String, bool)>) -> Result<(), ApiError> {
     let invalid = |message: String| Err(ApiError::new(ErrorKind::InvalidRequest, message));
-    let (mut keys, mut null) = (BTreeSet::new(), Vec::new());
+    let mut keys = BTreeSet::new();
+    let mut null = Vec::new();
     for (key, is_null) in changes {
         if !keys.insert(key) {
             return invalid("Error due to duplicate config keys".into());

@@ -45,7 +45,8 @@ impl Active {
         partitions: Option<&[(String, Vec<i32>)]>,
         time: Duration,
     ) -> Decision<Elected> {
-        let (mut records, image) = (Vec::new(), self.image.clone());
+        let mut records = Vec::new();
+        let image = self.image.clone();
         let mut elect = |topic: &str, index: i32| {
             let record = self.elect_leader(topic, index, election, time);
             (index, record.map(|record| records.extend(record)))

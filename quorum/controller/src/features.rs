@@ -98,7 +98,8 @@ pub fn update_features(
     let mut kraft_version = None;
     for FeatureUpdate { feature, level, .. } in updates {
         if feature != KRAFT_VERSION {
-            let (name, feature_level) = (feature.clone(), *level);
+            let name = feature.clone();
+            let feature_level = *level;
             let record = FeatureLevelRecord { name, feature_level, ..Default::default() };
             records.push(record.into());
         } else if *level != quorum.kraft_version {
@@ -200,7 +201,8 @@ fn check_needs(image: &Image, updates: &[FeatureUpdate]) -> Result<(), ApiError>
         let level = after.get(feature.name).copied().unwrap_or(0);
         let needs = feature.needs_at(level);
         if needs.0 > version {
-            let (name, needed) = (feature.name, needs.0);
+            let name = feature.name;
+            let needed = needs.0;
             return refuse(format_args!(
                 "Invalid update version {level} for feature {name}. {name} could not be set to \
                  {level} because it depends on metadata.version level {needed}"

@@ -114,7 +114,8 @@ impl Active {
         kraft_version: i16,
         last_run: &LastRun,
     ) -> Result<Decision<i64>, ApiError> {
-        let (id, incarnation) = (registration.id, registration.incarnation);
+        let id = registration.id;
+        let incarnation = registration.incarnation;
         let known = self.image.brokers.get(&id);
         let another = known.filter(|known| known.incarnation_id != incarnation);
         let inspected = another.filter(|known| known.incarnation_id == INSPECTED_INCARNATION);
@@ -209,7 +210,8 @@ impl Active {
         &mut self,
         heartbeat: &Heartbeat,
     ) -> Result<Decision<HeartbeatAnswer>, ApiError> {
-        let (id, epoch) = (heartbeat.id, heartbeat.epoch);
+        let id = heartbeat.id;
+        let epoch = heartbeat.epoch;
         check_epoch(&self.image, id, epoch)?;
         let (before, after) = match self.next_state(heartbeat) {
             (State::Unfenced, State::ControlledShutdown) if self.hands_over_first(id) => {
@@ -330,7 +332,8 @@ impl Active {
         has_moved: bool,
         records: &mut Vec<MetadataRecord>,
     ) {
-        let (id, version) = (heartbeat.id, self.image.metadata_version());
+        let id = heartbeat.id;
+        let version = self.image.metadata_version();
         let broker = &self.image.brokers[&id];
         let lost = self.newly_lost(heartbeat);
         if !lost.is_empty() {
@@ -403,7 +406,8 @@ impl Active {
 
     /// The configs of a topic that affect its partitions.
     pub(crate) fn rules(&self, topic: Uuid) -> TopicRules {
-        let (image, settings) = (&self.image, &self.settings);
+        let image = &self.image;
+        let settings = &self.settings;
         let topic = image.topics.with_id(topic).expect("a topic of the image");
         let told = topic_config(image, &topic.name, "min.insync.replicas");
         let min_isr = told.and_then(|value| value.parse().ok());

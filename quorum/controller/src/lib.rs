@@ -147,7 +147,8 @@ impl<R> Decision<Result<R, ApiError>> {
 
 /// The items that occur more than once.
 pub fn repeated<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
-    let (mut seen, mut repeated) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut repeated = BTreeSet::new();
     for item in items {
         if let Some(again) = seen.replace(item) {
             repeated.insert(again);

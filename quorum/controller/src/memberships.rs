@@ -111,7 +111,8 @@ impl Memberships {
         let in_sync = |p: Option<&Partition>| -> Vec<NodeId> {
             p.map(|p| p.isr.iter().chain(&p.eligible).copied().collect()).unwrap_or_default()
         };
-        let (was, is) = (in_sync(before), in_sync(after));
+        let was = in_sync(before);
+        let is = in_sync(after);
         for broker in was.iter().filter(|broker| !is.contains(broker)) {
             leave(&mut self.in_sync, *broker, id);
         }
@@ -119,7 +120,8 @@ impl Memberships {
             self.in_sync.entry(*broker).or_default().insert(id);
         }
         let leader = |p: Option<&Partition>| p.map(|p| p.leader).filter(|id| *id != NodeId::NONE);
-        let (led, leads) = (leader(before), leader(after));
+        let led = leader(before);
+        let leads = leader(after);
         if led != leads {
             if let Some(broker) = led {
                 leave(&mut self.led, broker, id);
@@ -165,7 +167,8 @@ mod tests {
             (state >> 33) % bound
         };
         let mut replay = Replay::default();
-        let (mut image, mut members) = (Image::default(), Memberships::default());
+        let mut image = Image::default();
+        let mut members = Memberships::default();
         for _ in 0..1000 {
             let at = id(below(4), below(3) as i32);
             let first = NodeId(below(4) as i32);

@@ -21,7 +21,8 @@ pub(crate) fn check_mirror(
     let state = |text: Option<&str>| {
         text.and_then(|text| MirrorState::parse(text.trim())).unwrap_or(MirrorState::None)
     };
-    let (name, refuse) = (&topic.name, |text| Err(ApiError::new(ErrorKind::InvalidConfig, text)));
+    let name = &topic.name;
+    let refuse = |text| Err(ApiError::new(ErrorKind::InvalidConfig, text));
     if state(value).is_writable() {
         return match state(image.config(topic, key)) {
             MirrorState::Following => refuse(format!(

@@ -168,7 +168,8 @@ impl Active {
         });
         planned.until = planned.until.max(now.after(time));
         if planned.reason < reason {
-            (planned.reason, planned.since) = (reason, now);
+            planned.reason = reason;
+            planned.since = now;
             self.moves.next_check = now;
         }
         true
@@ -195,7 +196,8 @@ impl Active {
     /// Asks the leaders, and replaces those that cannot take part or do not answer. It is one round of elections.
     pub(crate) fn advance_moves(&mut self) -> Vec<MetadataRecord> {
         let now = self.now;
-        let (mut records, mut asked) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut asked = Vec::new();
         let mut planned = core::mem::take(&mut self.moves.planned);
         planned.retain(|id, it| {
             if records.len() == ELECTIONS_MAX {
@@ -317,8 +319,8 @@ impl Active {
         let takes_slow = self.now.since(planned.since) >= QUICK_DISK_WAIT
             && !self.can_lead(before.leader, before);
         let takes_any = planned.reason == Reason::Shutdown || before.leader == NodeId::NONE;
-        let (stays, is_current) =
-            (!self.moves.is_stopping(replica), self.has_current_metadata(replica));
+        let stays = !self.moves.is_stopping(replica);
+        let is_current = self.has_current_metadata(replica);
         let ranks: [bool; RANKS] = [
             stays && self.can_lead(replica, before),
             takes_slow && stays && is_current,

@@ -120,7 +120,8 @@ impl Stripes {
             self.shuffle(random);
             self.turn = 0;
         }
-        let (turn, count) = (self.turn, self.racks.len());
+        let turn = self.turn;
+        let count = self.racks.len();
         self.first %= count;
         let mut placed = Vec::with_capacity(replicas);
         let mut leading = self.first;

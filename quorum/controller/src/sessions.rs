@@ -124,7 +124,8 @@ impl Session {
 
     /// Only its session timeout counts now.
     const fn comes_back(&mut self) {
-        (self.given_up, self.is_missed) = (None, false);
+        self.given_up = None;
+        self.is_missed = false;
     }
 }
 
@@ -292,7 +293,8 @@ impl Sessions {
     /// A broker has no connection any more. It is missed, unless others have lost theirs within `grace`.
     fn lost(&mut self, id: NodeId, is_missed: bool, now: Instant, grace: Duration) {
         let session = self.brokers.get_mut(&id).expect("the caller has looked it up");
-        (session.lost, session.is_missed) = (Some(now), is_missed);
+        session.lost = Some(now);
+        session.is_missed = is_missed;
         let just_lost = |session: &Session| session.lost.is_some_and(|at| now.since(at) < grace);
         if self.brokers.values().filter(|session| just_lost(session)).count() > 1 {
             let several = self.brokers.values_mut().filter(|session| just_lost(session));

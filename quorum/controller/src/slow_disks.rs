@@ -85,7 +85,9 @@ impl Active {
         self.report_slow_directories(broker, &request.slow_directories);
         let own = self.image.brokers[&broker].log_dirs.iter().copied();
         self.slow_disks.report(own.filter(|it| request.slow_directories.contains(it)), self.now);
-        let (mut records, mut results, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut records = Vec::new();
+        let mut results = Vec::new();
+        let mut seen = BTreeSet::new();
         for replica in &request.may_leave {
             let is_quick = |directory| !self.is_slow(directory);
             let partition = self.image.topics.partition(replica.id());
@@ -130,7 +132,9 @@ impl Active {
         partition: &Partition,
         is_quick: impl Fn(Uuid) -> bool,
     ) -> bool {
-        let (image, isr, broker) = (&self.image, &partition.isr, NodeId(request.broker_id));
+        let image = &self.image;
+        let isr = &partition.isr;
+        let broker = NodeId(request.broker_id);
         let answers = |node: &NodeId| request.answering_brokers.contains(&node.0);
         let leads_in =
             if partition.leader == broker { partition.leader_epoch } else { LeaderEpoch::NONE };
@@ -148,8 +152,8 @@ impl Active {
                 && self.has_current_metadata(**node)
                 && told_directory(partition, **node).is_some_and(works)
         };
-        let (rack, min_isr) =
-            (|node: &NodeId| image.rack(*node), self.rules(replica.topic_id).min_isr);
+        let rack = |node: &NodeId| image.rack(*node);
+        let min_isr = self.rules(replica.topic_id).min_isr;
         // Any member may be elected, and clients would wait for a silent one. The leader removes that member first.
         // A member without current metadata would neither lead nor follow.
         let follows = |node: &NodeId| answers(node) && self.has_current_metadata(*node);

@@ -155,7 +155,8 @@ impl Active {
     /// An operator's unclean election, if the log directories of all running replicas are gone. The leader of a tiered partition
     /// begins a log on a new disk, and continues behind the store's records.
     pub(crate) fn elect_new_disk(&self, id: PartitionId) -> Option<MetadataRecord> {
-        let (image, topic) = (&self.image, self.image.topics.with_id(id.topic)?);
+        let image = &self.image;
+        let topic = self.image.topics.with_id(id.topic)?;
         image
             .configs
             .get(&ConfigResource::topic(&topic.name))

@@ -160,7 +160,8 @@ pub fn undelete_topic(
     allowance: &mut Allowance<'_>,
 ) -> Result<Decision<CreatedTopic>, ApiError> {
     let kept = undeletable(image, request, now)?;
-    let (id, version) = (request.id, image.metadata_version());
+    let id = request.id;
+    let version = image.metadata_version();
     let topic = TopicRecord { name: request.name.clone(), topic_id: id, ..TopicRecord::default() };
     let mut records: Vec<MetadataRecord> = core::iter::once(topic.into())
         .chain(config_records(&request.name, &kept.configs))

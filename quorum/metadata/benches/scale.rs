@@ -84,7 +84,8 @@ fn snapshot(shape: (u64, i32)) -> Bytes {
 
 /// The partition shrinks to two replicas in sync, or grows to three again.
 fn change((topics, partitions): (u64, i32), nth: u64) -> MetadataRecord {
-    let (topic, partition_id) = (nth * 7_919 % topics, (nth * 31 % partitions as u64) as i32);
+    let topic = nth * 7_919 % topics;
+    let partition_id = (nth * 31 % partitions as u64) as i32;
     let first = topic as i32 + partition_id;
     let left = if nth.is_multiple_of(2) { 2 } else { 3 };
     PartitionChangeRecord {
@@ -147,7 +148,8 @@ fn of_shape(criterion: &mut Criterion, shape: (u64, i32)) {
         assert!(published.is_some_and(|(_, delta)| delta.partitions.len() == 1));
     });
     for changes in [1, 1_000] {
-        let (mut after, mut delta) = (image.clone(), Delta::default());
+        let mut after = image.clone();
+        let mut delta = Delta::default();
         for nth in 0..changes {
             after.apply(change(shape, nth), &mut delta).expect("the partition is there");
         }

@@ -173,7 +173,8 @@ mod tests {
         let files = format().files(Timestamp(0)).unwrap();
         let paths: Vec<_> = files.iter().map(|file| (file.dir, &*file.path)).collect();
         let voters = "__cluster_metadata-0/00000000000000000000-0000000000.checkpoint";
-        let (bootstrap, meta) = ("bootstrap.checkpoint", "meta.properties");
+        let bootstrap = "bootstrap.checkpoint";
+        let meta = "meta.properties";
         assert_eq!(paths, [(0, voters), (0, bootstrap), (0, meta), (1, bootstrap), (1, meta)]);
         let (_, records) = snapshot_file::read_records(&files[1].bytes).unwrap();
         assert_eq!(records.len(), 6, "metadata.version and five features above 0");

@@ -165,7 +165,8 @@ impl KeptTopics {
                 value: value.clone(),
                 ..KeptConfig::default()
             };
-            let (id, configs) = (kept.topic.id, kept.configs.iter().map(config).collect());
+            let id = kept.topic.id;
+            let configs = kept.configs.iter().map(config).collect();
             let removed = removal(id, kept.deleted, kept.until, configs);
             let released = kept.released_by.map(|broker| end_record(id, Some(broker)));
             kept.topic.to_records(version).chain([removed]).chain(released)

@@ -120,7 +120,8 @@ impl Loader {
         let covered_end = self.covered_end();
         let stored = &mut self.stored;
         if !self.has_log && header.base_offset <= covered_end {
-            (stored.log_start, stored.log_end) = (header.base_offset, header.base_offset);
+            stored.log_start = header.base_offset;
+            stored.log_end = header.base_offset;
         }
         if header.base_offset != stored.log_end {
             return Err(LoadError::Gap { expected: stored.log_end, found: header.base_offset });
@@ -134,7 +135,8 @@ impl Loader {
             return Err(LoadError::EpochGoesBack { at: header.base_offset, epoch, before });
         }
         if last.is_none_or(|last| last < header.leader_epoch) {
-            let (epoch, start) = (header.leader_epoch, header.base_offset);
+            let epoch = header.leader_epoch;
+            let start = header.base_offset;
             stored.epochs.push(EpochStart { epoch, start });
         }
         stored.log_end = header.last_offset().plus(1);

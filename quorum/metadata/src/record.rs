@@ -159,7 +159,8 @@ impl MetadataRecord {
             let number = reader.varint()?;
             i16::try_from(number).map_err(|_| RecordError::BadNumber(number))
         };
-        let (key, version) = (number()?, number()?);
+        let key = number()?;
+        let version = number()?;
         Ok((Self::decode_body(key, version, reader.rest())?, version))
     }
 }

@@ -40,7 +40,8 @@ pub fn write(
 pub fn read(file: &Bytes) -> Result<(SnapshotHead, Image), LoadError> {
     let mut image = Image::default();
     // Apache Kafka writes the partitions of a topic in hash order. From 65,536 on, they are not sorted.
-    let (mut next, mut early) = ((Uuid::ZERO, 0), Vec::new());
+    let mut next = (Uuid::ZERO, 0);
+    let mut early = Vec::new();
     let head = read_snapshot(file, |value| {
         let record = decode(&value)?;
         match &record {
@@ -85,7 +86,8 @@ pub fn read_records(file: &Bytes) -> Result<(SnapshotHead, Vec<MetadataRecord>),
 pub fn bootstrap(records: Vec<MetadataRecord>, now: Timestamp) -> Result<Bytes, LogError> {
     let mut file = BytesMut::new();
     let out = |part: Bytes| file.extend_from_slice(&part);
-    let (records, version) = (records.into_iter(), MetadataVersion::LATEST);
+    let records = records.into_iter();
+    let version = MetadataVersion::LATEST;
     write_records(records, version, LeaderEpoch(0), Timestamp(0), None, now, out)?;
     Ok(file.freeze())
 }

@@ -132,8 +132,8 @@ impl Topic {
     /// The indexes of partitions that are new or differ from `before`, in order. Shared parts are skipped, 64
     /// partitions at a time. For one change in a topic of 100,000, that takes some 1,600 steps.
     pub(crate) fn since(&self, before: &Self) -> Vec<i32> {
-        let (mut old_chunks, mut new_chunks) =
-            (before.partitions.leaves(), self.partitions.leaves());
+        let mut old_chunks = before.partitions.leaves();
+        let mut new_chunks = self.partitions.leaves();
         let (mut old, mut new): (&[Arc<Partition>], &[Arc<Partition>]) = (&[], &[]);
         let mut first = 0;
         let mut found = Vec::new();
@@ -153,7 +153,8 @@ impl Topic {
                 let changed = |at: &usize| old.get(*at) != Some(&new[*at]);
                 found.extend((0..count).filter(changed).map(|at| (first + at) as i32));
             }
-            (old, new) = (old.get(count..).unwrap_or_default(), &new[count..]);
+            old = old.get(count..).unwrap_or_default();
+            new = &new[count..];
             first += count;
         }
     }
@@ -168,7 +169,8 @@ impl Topic {
         &self,
         version: MetadataVersion,
     ) -> impl Iterator<Item = MetadataRecord> {
-        let (topic, name) = (self.id, self.name.to_string());
+        let topic = self.id;
+        let name = self.name.to_string();
         let created = TopicRecord { name, topic_id: topic, ..TopicRecord::default() };
         let partitions = self.partitions().map(move |(index, partition)| {
             partition.to_record(PartitionId { topic, index }, version).into()

@@ -102,7 +102,8 @@ fn a_copy_refuses_whom_its_original_refuses() {
         ("+bob:all", "", true, "+bob:all"),
         ("+bob:all -anna:read", "", true, "+bob:all -anna:read"),
     ] {
-        let (original, mut copy) = (access(original), access(copy));
+        let original = access(original);
+        let mut copy = access(copy);
         let rules = original.for_copy(&copy, is_open);
         assert_eq!(rules, Vec::from_iter(access(added).0));
         copy.0.extend(rules);
@@ -124,7 +125,8 @@ fn the_acls_of_other_resources_have_rows() {
         };
         all.iter().flat_map(of_group).collect()
     };
-    let (anna, prefix) = (("pay", "+anna:read"), ("p*", "+anna:read"));
+    let anna = ("pay", "+anna:read");
+    let prefix = ("p*", "+anna:read");
     for (before, after, is_open, exposed) in [
         (&[][..], &[anna][..], false, Some("Group pay")),
         (&[], &[anna], true, None),

@@ -114,7 +114,8 @@ impl Raft {
     /// A peer names this node as the leader of `epoch`. If its disk does not know that, the disk is an older copy,
     /// or a new one. The vote of this node in that epoch was given, and must not be given again.
     fn learn_own_leadership(&mut self, now: Now, epoch: LeaderEpoch) {
-        let (known, me) = (self.epoch, self.me.id);
+        let known = self.epoch;
+        let me = self.me.id;
         if epoch == known
             && let Some(leader) = self.leader()
         {

@@ -48,7 +48,8 @@ impl Raft {
     }
 
     fn decide_vote(&mut self, now: Now, voter_id: i32, asks: &VotePartition) -> Result<bool, Code> {
-        let (last_epoch, epoch) = (asks.last_offset_epoch, asks.replica_epoch);
+        let last_epoch = asks.last_offset_epoch;
+        let epoch = asks.replica_epoch;
         // A candidate always has a new epoch. A pre-vote may have the epoch of the log.
         let too_late = if asks.pre_vote { last_epoch > epoch } else { last_epoch >= epoch };
         if asks.last_offset < 0 || last_epoch < 0 || too_late {
@@ -150,7 +151,8 @@ impl Raft {
             // This is the only voter. One write of quorum-state stores both the vote and the leadership.
             return self.become_leader(now, &votes);
         }
-        let (deadline, is_backing_off) = (self.election_deadline(now), false);
+        let deadline = self.election_deadline(now);
+        let is_backing_off = false;
         self.enter(State::Candidate(Candidate { votes, deadline, losses, is_backing_off }));
     }
 
@@ -199,7 +201,8 @@ impl Raft {
                 let losses = state.losses;
                 let deadline = now.clock.after(self.backoff(losses));
                 let State::Candidate(state) = &mut self.state else { return false };
-                (state.deadline, state.is_backing_off) = (deadline, true);
+                state.deadline = deadline;
+                state.is_backing_off = true;
                 false
             }
             State::Prospective(state) => {
@@ -272,7 +275,8 @@ impl Raft {
             only(&response.topics, ours, |topic| &topic.partitions[..], |p| p.partition_index);
         let Some(partition) = partition.filter(|_| response.error_code == 0) else { return false };
         let address = address_in(&response.node_endpoints, partition.leader_id);
-        let (leader, epoch) = (partition.leader_id, partition.leader_epoch);
+        let leader = partition.leader_id;
+        let epoch = partition.leader_epoch;
         if !self.told_by_response(now, leader, epoch, address) {
             return false;
         }

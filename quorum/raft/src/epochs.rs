@@ -60,7 +60,8 @@ impl Raft {
         if let Err(error) = self.check_leader(partition.leader_id, partition.leader_epoch) {
             return error;
         }
-        let (leader, epoch) = (NodeId(partition.leader_id), LeaderEpoch(partition.leader_epoch));
+        let leader = NodeId(partition.leader_id);
+        let epoch = LeaderEpoch(partition.leader_epoch);
         let address = self.address_among(&request.leader_endpoints);
         self.learn(now, epoch, Some(leader), address.clone());
         if let State::Prospective(_) = &self.state
@@ -127,7 +128,8 @@ impl Raft {
         if let Err(error) = self.check_leader(partition.leader_id, partition.leader_epoch) {
             return error;
         }
-        let (leader, epoch) = (NodeId(partition.leader_id), LeaderEpoch(partition.leader_epoch));
+        let leader = NodeId(partition.leader_id);
+        let epoch = LeaderEpoch(partition.leader_epoch);
         self.learn(now, epoch, Some(leader), self.address_among(&request.leader_endpoints));
         let candidates = &partition.preferred_candidates;
         let (place, count) = if candidates.is_empty() {
@@ -135,7 +137,8 @@ impl Raft {
             (successors.iter().position(|id| *id == self.me.id.0), successors.len())
         } else {
             let is_me = |candidate: &Successor| {
-                let (id, directory) = (candidate.candidate_id, candidate.candidate_directory_id);
+                let id = candidate.candidate_id;
+                let directory = candidate.candidate_directory_id;
                 self.me.may_be(ReplicaKey { id: NodeId(id), directory })
             };
             (candidates.iter().position(is_me), candidates.len())
@@ -175,7 +178,8 @@ impl Raft {
     /// is known.
     pub(crate) fn lead_from(&mut self, now: Now) {
         let others: Vec<_> = self.others().map(|voter| voter.id).collect();
-        let (id, myself) = (self.me.id, self.myself.clone());
+        let id = self.me.id;
+        let myself = self.myself.clone();
         let State::Leader(leader) = &mut self.state else { panic!("it was just elected") };
         leader.begin_at = others.into_iter().map(|voter| (voter, now.clock)).collect();
         leader.told.insert(id, myself);
@@ -290,7 +294,8 @@ impl Raft {
     /// Notifies the voters that this node no longer leads.
     pub(crate) fn tell_end(&mut self, now: Now) {
         let State::Resigned(state) = &self.state else { return };
-        let (untold, successors) = (state.untold.clone(), state.successors.clone());
+        let untold = state.untold.clone();
+        let successors = state.successors.clone();
         let candidate = |key: &ReplicaKey| Successor {
             candidate_id: key.id.0,
             candidate_directory_id: key.directory,

@@ -82,7 +82,9 @@ impl Raft {
             return;
         }
         let State::Follower(state) = &self.state else { return };
-        let (leader, address, taking) = (state.leader, state.address.clone(), state.taking);
+        let leader = state.leader;
+        let address = state.address.clone();
+        let taking = state.taking;
         if state.fetch_deadline <= now.clock || self.links.is_left_alone(Peer::Node(leader)) {
             // The leader may have moved, or another one may lead by now. The voters that this node knows may all
             // be gone, so it asks at once, and does not wait until it can stand for election.
@@ -290,11 +292,14 @@ impl Raft {
             state.taking = None;
             return false;
         };
-        let (id, position, bytes) = (taking.id, taking.position, &partition.unaligned_records);
+        let id = taking.id;
+        let position = taking.position;
+        let bytes = &partition.unaligned_records;
         taking.size = Some(size);
         taking.position += bytes.len() as u64;
         taking.writing = true;
-        (state.fetch_deadline, state.has_fetched) = (deadline, true);
+        state.fetch_deadline = deadline;
+        state.has_fetched = true;
         self.out.push(Effect::WritePiece { id, position, bytes: bytes.clone() });
         true
     }

@@ -78,7 +78,8 @@ impl Links {
     pub fn ask(&mut self, peer: Peer, asked: Asked, now: Instant, timers: &Timers) -> RequestId {
         assert!(self.is_ready(peer), "one request at a time to each");
         self.last += 1;
-        let (id, deadline) = (RequestId(self.last), now.after(timers.request_timeout));
+        let id = RequestId(self.last);
+        let deadline = now.after(timers.request_timeout);
         self.links.insert(peer, Link::Waiting { id, asked, deadline });
         id
     }

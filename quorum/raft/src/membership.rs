@@ -394,9 +394,11 @@ impl Raft {
         if state.update_deadline > now.clock || !self.has_to_tell(state) {
             return false;
         }
-        let (leader, address) = (state.leader, state.address.clone());
+        let leader = state.leader;
+        let address = state.address.clone();
         let cluster_id = Some(self.settings.cluster_id.clone());
-        let (voter_id, voter_directory_id) = (self.me.id.0, self.me.directory);
+        let voter_id = self.me.id.0;
+        let voter_directory_id = self.me.directory;
         let listeners = self.myself.endpoints.clone();
         let (asked, request) = if self.is_voter() {
             let request = UpdateRaftVoterRequest {
@@ -441,7 +443,8 @@ impl Raft {
     pub(crate) fn told_leader(&mut self, now: Now) {
         let deadline = now.clock.after(self.settings.timers.fetch_timeout);
         if let State::Follower(state) = &mut self.state {
-            (state.is_known, state.fetch_deadline) = (true, deadline);
+            state.is_known = true;
+            state.fetch_deadline = deadline;
         }
     }
 

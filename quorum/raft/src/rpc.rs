@@ -218,7 +218,8 @@ impl Raft {
         let partition = only(topics, ours, |topic| &topic.partitions[..], |p| p.partition_index);
         let Some(partition) = partition.filter(|_| error == 0) else { return false };
         let address = address_in(nodes, partition.leader_id);
-        let (leader, epoch) = (partition.leader_id, partition.leader_epoch);
+        let leader = partition.leader_id;
+        let epoch = partition.leader_epoch;
         self.told_by_response(now, leader, epoch, address) && partition.error_code == 0
     }
 

@@ -122,7 +122,8 @@ impl Raft {
         if let Some(response) = position {
             return self.respond(token, Response::Fetch(response));
         }
-        let (log_end, quorum) = (self.log.end(), self.quorums.last());
+        let log_end = self.log.end();
+        let quorum = self.quorums.last();
         let State::Leader(leader) = &mut self.state else { panic!("checked above") };
         if let Some(replica) = replica {
             leader.note_fetch(replica, quorum, from, log_end, now);
@@ -163,7 +164,8 @@ impl Raft {
 
     /// Notes that a replica follows this leader. Only voters count.
     pub(crate) fn note_follows(&mut self, now: Now, replica: ReplicaKey) {
-        let (resign_at, quorum) = (self.resign_deadline(now), self.quorums.last());
+        let resign_at = self.resign_deadline(now);
+        let quorum = self.quorums.last();
         let begin_at = now.clock.after(self.settings.timers.fetch_timeout / 2);
         let Some(voter) = quorum.voter(replica).map(key) else { return };
         let State::Leader(leader) = &mut self.state else { return };
@@ -173,7 +175,8 @@ impl Raft {
 
     /// Raises the high watermark to what a majority has flushed.
     pub(crate) fn advance_high_watermark(&mut self, now: Now) {
-        let (quorum, flushed) = (self.quorums.last(), self.log.flushed());
+        let quorum = self.quorums.last();
+        let flushed = self.log.flushed();
         let State::Leader(leader) = &mut self.state else { return };
         let Some(high_watermark) = leader.advance(quorum, self.me, flushed) else { return };
         leader.forget_observers(quorum, now);
@@ -199,7 +202,9 @@ impl Raft {
 
     fn answer_fetch(&mut self, fetch: &WaitingFetch) {
         let response = self.fetch_response(&fetch.listener, Code::None);
-        let (token, from, bytes_max) = (fetch.token, fetch.from, fetch.bytes_max);
+        let token = fetch.token;
+        let from = fetch.from;
+        let bytes_max = fetch.bytes_max;
         if from < self.log.end() {
             self.out.push(Effect::ReadAndRespond { token, from, bytes_max, response });
         } else {
@@ -272,7 +277,8 @@ impl Raft {
                         directory: asked.replica_directory_id,
                     };
                     self.note_follows(now, replica);
-                    let (id, position) = (id_of(asked), asked.position as u64);
+                    let id = id_of(asked);
+                    let position = asked.position as u64;
                     let bytes_max = request.max_bytes.clamp(1, BYTES_MAX) as u32;
                     let effect =
                         Effect::ReadPieceAndRespond { token, id, position, bytes_max, response };

@@ -133,7 +133,8 @@ impl Snapshots {
     pub fn installed(&mut self, file: SnapshotFile, now: Instant) {
         self.files.retain(|old| old.id < file.id);
         self.files.push(file);
-        (self.log_bytes, self.bytes_behind) = (0, 0);
+        self.log_bytes = 0;
+        self.bytes_behind = 0;
         self.uncommitted.clear();
         self.last = now;
         self.taking = None;

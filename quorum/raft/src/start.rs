@@ -134,7 +134,8 @@ impl Raft {
         // At `kraft.version` 0, the file has no directory id.
         if self.vote.is_some_and(|vote| vote.may_be(self.me)) && self.may_stand() {
             let votes = Votes::new(self.quorum(), self.me);
-            let (deadline, losses) = (election_deadline, 0);
+            let deadline = election_deadline;
+            let losses = 0;
             return State::Candidate(Candidate { votes, deadline, losses, is_backing_off: false });
         }
         State::Unattached(Unattached { leader, election_deadline })

@@ -131,7 +131,8 @@ impl Votes {
     /// An election among the voters of `quorum`. If `me` is a voter, its vote is counted.
     pub fn new(quorum: &Quorum, me: ReplicaKey) -> Self {
         let granted = quorum.voter(me).map(|_| me.id).into_iter().collect();
-        let (rejected, unreachable) = (BTreeSet::new(), BTreeSet::new());
+        let rejected = BTreeSet::new();
+        let unreachable = BTreeSet::new();
         Self { voters: quorum.keys().collect(), granted, rejected, unreachable }
     }
 

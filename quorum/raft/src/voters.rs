@@ -185,7 +185,8 @@ impl QuorumHistory {
 
     /// Removes the sets before `start`, because a snapshot now replaces them.
     pub fn drop_before(&mut self, start: Offset) {
-        let (base, in_log) = (self.at(start).clone(), self.in_log());
+        let base = self.at(start).clone();
+        let in_log = self.in_log();
         self.entries.retain(|(offset, _)| *offset >= start);
         self.base = base;
         self.base_in_log = in_log;

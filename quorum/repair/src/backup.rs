@@ -51,7 +51,9 @@ pub async fn download<C: Controller>(
     cluster_id: &str,
     now: Timestamp,
 ) -> Result<Backup, DownloadError<C::Error>> {
-    let (mut prefix, mut epoch, mut committed) = (Prefix::empty(), 0, None);
+    let mut prefix = Prefix::empty();
+    let mut epoch = 0;
+    let mut committed = None;
     while committed.is_none_or(|end| prefix.id.end < end) {
         let request = fetch_request(cluster_id, epoch, prefix.id);
         let response = controller.call(&request).await.map_err(DownloadError::Call)?;
@@ -120,7 +122,8 @@ async fn download_snapshot<C: Controller>(
             position: file.len() as i64,
             ..PieceRequestPartition::default()
         };
-        let (name, partitions) = (CLUSTER_METADATA.into(), vec![partition]);
+        let name = CLUSTER_METADATA.into();
+        let partitions = vec![partition];
         let request = FetchSnapshotRequest {
             cluster_id: Some(cluster_id.into()),
             max_bytes: BYTES_MAX,

@@ -98,7 +98,8 @@ fn expired(log: &Replica, [policy, ms, bytes]: &[Option<String>; 3], now: Timest
         return (0, 0);
     }
     let limit = |text: &String| text.trim().parse::<i64>().ok().filter(|limit| *limit >= 0);
-    let (ms, bytes) = (ms.as_ref().and_then(limit), bytes.as_ref().and_then(limit));
+    let ms = ms.as_ref().and_then(limit);
+    let bytes = bytes.as_ref().and_then(limit);
     let mut left = log.bytes();
     let first_kept = log.segments.iter().find(|segment| {
         left -= segment.bytes;

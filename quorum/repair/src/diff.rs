@@ -100,7 +100,9 @@ pub fn compare(sources: &Sources<'_>, image: &Image) -> Vec<Difference> {
     let backup = sources.backup.as_ref().map(items).unwrap_or_default();
     let all: BTreeSet<&Item> = before.keys().chain(after.keys()).chain(backup.keys()).collect();
     let row = |item: &Item| {
-        let (before, backup, after) = (before.get(item), backup.get(item), after.get(item));
+        let before = before.get(item);
+        let backup = backup.get(item);
+        let after = after.get(item);
         let is_access = matches!(item.kind, ItemKind::User | ItemKind::Token | ItemKind::Acl);
         let change = match (before, after) {
             (None, Some(_)) => Change::Added,

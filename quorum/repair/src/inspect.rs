@@ -68,7 +68,8 @@ pub fn inspect(
     state.config = node_config(config, host_name);
     for path in config.all_dirs() {
         let log_dir = LogDir::open(disk, path, config.settings.remote_storage_enable)?;
-        let (dir, owner) = (&log_dir.dir, &log_dir.owner);
+        let dir = &log_dir.dir;
+        let owner = &log_dir.owner;
         if path == metadata_dir {
             state.cluster_id.clone_from(&owner.cluster_id);
         }
@@ -179,8 +180,8 @@ impl<'a> LogDir<'a> {
         let owner = owner.map_err(|_| InspectError::NotFormatted(path.into()))?;
         // A start ignores a damaged checkpoint too.
         let offsets = |name| dir.text(name).map(|text| decode_offsets(&text).unwrap_or_default());
-        let (recovery_points, starts) =
-            (offsets(names::RECOVERY_POINTS)?, offsets(names::LOG_STARTS)?);
+        let recovery_points = offsets(names::RECOVERY_POINTS)?;
+        let starts = offsets(names::LOG_STARTS)?;
         let high_watermarks = offsets(names::HIGH_WATERMARKS)?;
         let mut journal = Journal::new();
         for entry in dir.entries.iter().filter(|entry| entry.name.starts_with(names::JOURNAL)) {
@@ -266,8 +267,8 @@ impl<'a> LogDir<'a> {
         let files = dir.segments();
         let segments = files.iter().map(|segment| summary(dir, *segment));
         let mut segments: Vec<SegmentSummary> = segments.collect::<Result<_, _>>()?;
-        let (stored_start, first) =
-            (Offset(stored.start), files.first().map(|it| it.base).unwrap_or_default());
+        let stored_start = Offset(stored.start);
+        let first = files.first().map(|it| it.base).unwrap_or_default();
         let mut start = stored_start.max(first);
         let mut epochs = Epochs::decode(&dir.text(names::EPOCHS)?).unwrap_or_default();
         // The next start reads such a log from its start, and truncates it at the damage.
@@ -329,12 +330,14 @@ fn scan(
 ) -> Result<Offset, DiskError> {
     let segments = dir.segments();
     let open = segments_from(&segments, flushed);
-    let (mut end, mut is_whole) = (Offset::ZERO, true);
+    let mut end = Offset::ZERO;
+    let mut is_whole = true;
     for (segment, summary) in open.iter().zip(&mut summaries[segments.len() - open.len()..]) {
         if !is_whole && end < segment.base {
             break; // Recovery drops the segments after a torn one.
         }
-        (end, summary.bytes) = (segment.base, 0);
+        end = segment.base;
+        summary.bytes = 0;
         let mut found = |epoch, start: Offset, after: Offset, time: Timestamp| {
             if after > end {
                 epochs.found(epoch, start);
@@ -372,7 +375,8 @@ fn read_journal(disk: &dyn Disk, path: &str, journal: &mut Journal) -> Result<()
             let runs = journal.entry((entry.topic_id, entry.index)).or_default();
             let piece = bytes.get(entry.bytes).unwrap_or_default();
             for (_, header, _) in flowstone_batch::batches(piece).map_while(Result::ok) {
-                let (segment, epoch) = (entry.segment, header.leader_epoch);
+                let segment = entry.segment;
+                let epoch = header.leader_epoch;
                 let (start, end) = (header.base_offset, header.last_offset().plus(1));
                 let max_timestamp = header.max_timestamp;
                 match runs.last_mut() {

@@ -83,7 +83,8 @@ pub fn install(
     let unique = (plan.id.end.0 as u128) << 32 | earlier.count() as u128;
     let retired = |suffix| dir.path_of(&names::retired_dir(CLUSTER_METADATA, 0, unique, suffix));
     // A start removes a directory with this suffix, if the repair is interrupted.
-    let (new, current) = (retired(names::DELETE_DIR), dir.path_of(METADATA_LOG_DIR));
+    let new = retired(names::DELETE_DIR);
+    let current = dir.path_of(METADATA_LOG_DIR);
     let topic_id = encode_partition_metadata(Uuid::METADATA_TOPIC).into();
     let mut steps = Vec::from([
         Step::Write { path: format!("{new}/{}", plan.id), bytes: plan.snapshot.clone() },

@@ -49,7 +49,8 @@ impl Prefix {
             replay.apply(AbortTransactionRecord::default().into())?;
         }
         let (image, _) = replay.publish().expect("no transaction is open");
-        let (epoch, end) = (self.id.epoch.0, self.id.end.0);
+        let epoch = self.id.epoch.0;
+        let end = self.id.end.0;
         let mut metadata = Metadata { epoch, end, ..Metadata::default() };
         if image.features.contains_key(METADATA_VERSION) {
             let quorum = stored.quorum.last();
@@ -94,7 +95,8 @@ pub fn read(
             Err(error) => return Err(unreadable(error)),
         }
     }
-    let (segments, mut has_ended) = (dir.segments(), false);
+    let segments = dir.segments();
+    let mut has_ended = false;
     let mut has_unreadable_end = false;
     for segment in segments_from(&segments, prefix.id.end) {
         // Damage in a part that the snapshot covers does not matter. Other damage leaves a gap before the next segment.

@@ -43,7 +43,8 @@ impl Found<'_> {
         if self.contains(other) {
             return 0;
         }
-        let (mut common, mut differs) = (other.log.start, other.log.end);
+        let mut common = other.log.start;
+        let mut differs = other.log.end;
         while common + 1 < differs {
             let middle = common.midpoint(differs);
             if self.contains_below(other, middle) {

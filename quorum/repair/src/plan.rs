@@ -150,7 +150,8 @@ pub fn plan(
         node_users::set(&mut image, &sources);
     }
     node_users::check(&image, &sources)?;
-    (image.topics, image.next_producer_id) = (Topics::default(), counters.producer_id);
+    image.topics = Topics::default();
+    image.next_producer_id = counters.producer_id;
     image.configs =
         image.configs.into_iter().filter(|(it, _)| it.kind != ResourceKind::Topic).collect();
     image.controllers.clear();
@@ -352,12 +353,14 @@ fn add_topic(
     if !topic.configs.is_empty() {
         image.configs.insert(ConfigResource::topic(name), Arc::new(topic.configs.clone()));
     }
-    let (version, has_elr) = (image.metadata_version(), image.feature(ELR_VERSION) > 0);
+    let version = image.metadata_version();
+    let has_elr = image.feature(ELR_VERSION) > 0;
     let min_isr = [ConfigResource::topic(name), ConfigResource::all_brokers()]
         .iter()
         .find_map(|resource| image.config(resource, "min.insync.replicas")?.parse().ok())
         .unwrap_or(1);
-    let (any_logs, mut changes) = (topic.logs.values().next(), Vec::new());
+    let any_logs = topic.logs.values().next();
+    let mut changes = Vec::new();
     for index in 0..topic.partitions {
         let logs = topic.logs.get(&index);
         let known = topic.told.and_then(|topic| topic.partition(index));
@@ -384,12 +387,14 @@ fn add_topic(
         };
         let first = placed.eligible.iter().copied().take(1).collect();
         if has_elr {
-            (partition.eligible, partition.last_known) = (placed.eligible[..].into(), first);
+            partition.eligible = placed.eligible[..].into();
+            partition.last_known = first;
         } else {
             partition.isr = first; // A broker that registers leaves an ISR, unless it is the last member.
         }
         if BTreeSet::from_iter(&placed.replicas) == BTreeSet::from_iter(&told.replicas) {
-            (partition.adding, partition.removing) = (told.adding.clone(), told.removing.clone());
+            partition.adding.clone_from(&told.adding);
+            partition.removing.clone_from(&told.removing);
         }
         apply(image, partition.to_record(PartitionId { topic: topic.id, index }, version));
         changes.push(PartitionChange {

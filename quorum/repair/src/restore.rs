@@ -130,8 +130,8 @@ pub fn has_other_retention(latest: &Image, backup: &Image, topic: &ConfigResourc
     let differs = |resource: &_, key| backup.config(resource, key) != latest.config(resource, key);
     DELETING_KEYS.into_iter().any(|key| {
         let brokers = latest.brokers.keys().map(|id| ConfigResource::broker(*id));
-        let (mut defaults, default) =
-            (brokers.chain([ConfigResource::all_brokers()]), default_key(key));
+        let mut defaults = brokers.chain([ConfigResource::all_brokers()]);
+        let default = default_key(key);
         differs(topic, key)
             || (latest.config(topic, key).is_none() && defaults.any(|it| differs(&it, default)))
     })

@@ -22,8 +22,9 @@ pub fn collect(
     epoch_max: LeaderEpoch,
     metadata: &mut Metadata,
 ) -> Result<(), DiskError> {
-    let (mut deleted, mut registrations, mut later) =
-        (BTreeSet::new(), BTreeMap::new(), Vec::new());
+    let mut deleted = BTreeSet::new();
+    let mut registrations = BTreeMap::new();
+    let mut later = Vec::new();
     for segment in dir.segments() {
         let mut rest = dir.bytes(&names::segment_file(segment.base, FileKind::Log))?;
         while let Some((header, batch, records)) = next_intact(&mut rest) {
@@ -32,7 +33,8 @@ pub fn collect(
                     MetadataRecord::RemoveTopicRecord(it) => _ = deleted.insert(it.topic_id),
                     MetadataRecord::TopicRecord(it) => _ = deleted.remove(&it.topic_id),
                     MetadataRecord::RegisterBrokerRecord(it) => {
-                        let (broker_epoch, time_ms) = (it.broker_epoch, header.max_timestamp.0);
+                        let broker_epoch = it.broker_epoch;
+                        let time_ms = header.max_timestamp.0;
                         let start = Registration { broker_epoch, time_ms, ..Default::default() };
                         registrations.insert(it.broker_id, start);
                     }
@@ -96,7 +98,9 @@ pub fn apply(image: &mut Image, position: SnapshotId, all: &[&Metadata]) -> usiz
         batches.extract_if(covered, |_, _| true).for_each(drop);
         batches.insert(header.base_offset, records);
     }
-    let (mut committed, mut open, mut next) = (Vec::new(), None, position.end);
+    let mut committed = Vec::new();
+    let mut open = None;
+    let mut next = position.end;
     for (base, records) in batches.split_off(&position.end) {
         // The end of a transaction may be in a gap.
         open = open.filter(|_| base == next);

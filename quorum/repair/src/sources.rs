@@ -124,7 +124,8 @@ impl<'a> Sources<'a> {
 
     /// Compares each file with the latest metadata. The images are large, so one is loaded at a time.
     fn compare_files(&mut self, choices: &Choices) -> Result<(), PlanError> {
-        let (mut topics, mut outdated) = (Vec::new(), Vec::new());
+        let mut topics = Vec::new();
+        let mut outdated = Vec::new();
         for (at, metadata) in self.metadata.iter().enumerate() {
             let (_, image) = load(metadata)?;
             let node = self.nodes.get(at).filter(|node| self.has_started_since(node, &image));
@@ -222,7 +223,8 @@ fn check(backup: Option<&Backup>, nodes: &[&NodeState]) -> Result<(), PlanError>
     let first = nodes.first().ok_or(PlanError::NoController)?;
     let wanted = backup.map_or(&first.cluster_id, |backup| &backup.cluster_id);
     if let Some(other) = nodes.iter().find(|node| node.cluster_id != *wanted) {
-        let (node, found) = (NodeId(other.config.node_id), other.cluster_id.clone());
+        let node = NodeId(other.config.node_id);
+        let found = other.cluster_id.clone();
         return Err(PlanError::OtherCluster { node, found, wanted: wanted.clone() });
     }
     match nodes.windows(2).find(|pair| pair[0].config.node_id == pair[1].config.node_id) {

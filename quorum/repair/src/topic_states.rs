@@ -34,7 +34,8 @@ pub fn compare(
     let mut before = state(&sources.latest);
     let mut after = state(image);
     for leader in leaders {
-        let (index, log) = (leader.placed.index, leader.found.log);
+        let index = leader.placed.index;
+        let log = leader.found.log;
         let complete = topic.logs[&index].iter().filter(|it| it.rank() == leader.found.rank());
         let lowest = complete.map(|it| it.log.start).min().unwrap_or(log.start);
         before.logs.insert(index, Log::new(lowest, log.end + leader.truncated));

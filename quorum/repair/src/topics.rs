@@ -93,7 +93,8 @@ pub fn choose<'a>(sources: &'a Sources<'_>, choices: &Choices) -> Result<Selecti
             return Err(PlanError::UnknownTopic(name.clone()));
         }
     }
-    let (mut selection, mut candidates) = (Selection::default(), Vec::new());
+    let mut selection = Selection::default();
+    let mut candidates = Vec::new();
     let mut seen = BTreeSet::new();
     let is_only_missing = |id: &Uuid| sources.only_missing_in_backup.contains(id);
     for (name, mut logs) in names {
@@ -107,7 +108,8 @@ pub fn choose<'a>(sources: &'a Sources<'_>, choices: &Choices) -> Result<Selecti
         let with = |wanted| -> Vec<Uuid> {
             logs.keys().copied().filter(|id| evidence(sources, *id, &logs[id]) == wanted).collect()
         };
-        let (live, doubtful) = (with(Evidence::Live), with(Evidence::Contradictory));
+        let live = with(Evidence::Live);
+        let doubtful = with(Evidence::Contradictory);
         let choice = choices.topics.get(name).copied();
         if choice.is_none() && (live.len() > 1 || !doubtful.is_empty()) {
             let empty = with(Evidence::Empty);
@@ -258,8 +260,9 @@ fn describe<'a>(
     id: Uuid,
     logs: &[Found<'a>],
 ) -> (Chosen<'a>, Option<TopicChange>) {
-    let (told, latest, resource) =
-        (sources.topic(id), &sources.latest, ConfigResource::topic(name));
+    let told = sources.topic(id);
+    let latest = &sources.latest;
+    let resource = ConfigResource::topic(name);
     let backup = sources.backup.as_ref().filter(|it| it.topics.with_id(id).is_some());
     let (mut configs, change) = match (latest.kept.with_id(id), latest.topics.with_id(id), backup) {
         (Some(kept), ..) => (Overrides::clone(&kept.configs), None),

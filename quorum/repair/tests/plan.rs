@@ -60,7 +60,9 @@ fn topic(name: &str, id: Uuid, replicas: &[i32], isr: &[i32], epoch: i32) -> [Me
 }
 
 fn config(topic: &str, key: &str, value: &str) -> MetadataRecord {
-    let (resource_name, name, value) = (topic.into(), key.into(), Some(value.into()));
+    let resource_name = topic.into();
+    let name = key.into();
+    let value = Some(value.into());
     ConfigRecord { resource_type: 2, resource_name, name, value, ..Default::default() }.into()
 }
 
@@ -82,7 +84,8 @@ fn with_voters(image: &Image, (epoch, end): (i32, i64), voters: &[i32]) -> Metad
     let voters = voters.iter().map(|id| KraftVoter { voter_id: *id, ..KraftVoter::default() });
     let voters = KraftVoters { voters: voters.collect(), ..KraftVoters::default() };
     let quorum = (i16::from(!voters.voters.is_empty()), &voters);
-    let (mut file, time) = (BytesMut::new(), Timestamp(0));
+    let mut file = BytesMut::new();
+    let time = Timestamp(0);
     snapshot_file::write(image, id, time, quorum, time, |it| file.extend(it)).unwrap();
     Metadata { epoch, end, snapshot: file.freeze(), ..Metadata::default() }
 }
@@ -95,7 +98,8 @@ fn backup(image: &Image) -> Backup {
 fn nodes() -> Vec<NodeState> {
     let node = |id: i32| {
         let mut node = NodeState::default();
-        (node.config.node_id, node.config.is_broker) = (id, id > 1);
+        node.config.node_id = id;
+        node.config.is_broker = id > 1;
         node.config.controller_listeners.extend((id == 1).then(VoterEndpoint::default));
         node.metadata_directory = Uuid(1_000 + id as u128);
         node.directories.extend((id > 1).then_some(node.metadata_directory));
@@ -235,7 +239,8 @@ fn an_empty_log_trims_no_records_of_an_unclean_election() {
 #[test]
 fn the_leader_of_an_unclean_election_may_end_below_the_start_of_another_log() {
     let elected: Log<'_> = (5, &[(0, 0), (2, 40)], 100);
-    let (empty, trimmed): (Log<'_>, Log<'_>) = ((4, &[], 1_000), (4, &[(1, 1_000)], 1_100));
+    let empty: Log<'_> = (4, &[], 1_000);
+    let trimmed: Log<'_> = (4, &[(1, 1_000)], 1_100);
     let latest = cluster(&[4, 5], &[5], 2);
     for outdated in [empty, trimmed] {
         let mut nodes = nodes();
@@ -263,11 +268,12 @@ fn the_leader_of_an_unclean_election_may_end_below_the_start_of_another_log() {
 /// after that, and committed its records of epoch 1.
 #[test]
 fn records_that_an_unknown_leader_has_committed_are_kept() {
-    let (later, earlier): (&[_], &[_]) = (&[(1, 0), (2, 10)], &[(1, 0)]);
+    let later: &[_] = &[(1, 0), (2, 10)];
+    let earlier: &[_] = &[(1, 0)];
     let check = |min_isr: &str, logs: &[(Log<'_>, i64)], eligible: &[i32], outcome| {
         let told = cluster(&[4, 5, 6], &[4, 5, 6], 0);
-        let (told, mut nodes) =
-            (with(told, [config("t", "min.insync.replicas", min_isr)]), nodes());
+        let told = with(told, [config("t", "min.insync.replicas", min_isr)]);
+        let mut nodes = nodes();
         for (log, high_watermark) in logs {
             add_log(&mut nodes, "t", T, *log);
             nodes[log.0 as usize - 3].replicas[0].high_watermark = *high_watermark;
@@ -305,7 +311,8 @@ fn a_backup_does_not_make_an_absent_broker_the_leader() {
 
 #[test]
 fn a_partition_waits_for_an_absent_broker_that_alone_has_all_records() {
-    let (told, behind): (_, Log<'_>) = (cluster(&[4, 5], &[4], 3), (5, &[(2, 0)], 50));
+    let told = cluster(&[4, 5], &[4], 3);
+    let behind: Log<'_> = (5, &[(2, 0)], 50);
     let informed =
         nodes().into_iter().map(|node| NodeState { metadata: metadata(&told, 1, 10), ..node });
     assert_eq!(
@@ -336,7 +343,8 @@ fn the_plan_warns_if_all_logs_may_have_been_out_of_sync() {
 #[test]
 fn no_epoch_offset_or_producer_id_is_used_again() {
     let ids = ProducerIdsRecord { next_producer_id: 7_000, ..Default::default() };
-    let (told, mut nodes) = (with(cluster(&[4], &[4], 3), [ids.into()]), nodes());
+    let told = with(cluster(&[4], &[4], 3), [ids.into()]);
+    let mut nodes = nodes();
     add_log(&mut nodes, "t", T, (4, &[(200_000, 0)], 5));
     (nodes[1].quorum_epoch, nodes[2].broker_epoch) = (300_000, 5_000_000_000);
     let first = plan(Some(&backup(&told)), &nodes, &[]).unwrap();
@@ -357,7 +365,8 @@ fn no_epoch_offset_or_producer_id_is_used_again() {
 
 #[test]
 fn the_most_complete_metadata_log_is_taken_from_any_node() {
-    let (old, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+    let old = cluster(&[4], &[4], 0);
+    let mut nodes = nodes();
     let new = with(old.clone(), topic("new", Uuid(501), &[5], &[5], 0));
     nodes[0].metadata = metadata(&old, 4, 90); // Its last records were never committed.
     nodes[2].metadata = metadata(&new, 5, 80);
@@ -395,9 +404,11 @@ fn a_restore_keeps_topics_and_retention_and_returns_the_rest() {
 
 #[test]
 fn a_newer_topic_keeps_its_acls_under_an_old_name_and_under_a_prefix() {
-    let (literal, prefixed) = (3, 4);
+    let literal = 3;
+    let prefixed = 4;
     let acl = |id, name: &str, pattern_type| -> MetadataRecord {
-        let (id, resource_name) = (Uuid(id), name.into());
+        let id = Uuid(id);
+        let resource_name = name.into();
         AccessControlEntryRecord {
             id,
             resource_type: 2,
@@ -407,7 +418,8 @@ fn a_newer_topic_keeps_its_acls_under_an_old_name_and_under_a_prefix() {
         }
         .into()
     };
-    let (told, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+    let told = cluster(&[4], &[4], 0);
+    let mut nodes = nodes();
     let then = with(told.clone(), topic("tax", Uuid(501), &[5], &[5], 0));
     let then = with(then, [acl(11, "tax", literal), acl(12, "t", prefixed)]);
     let now = with(told, topic("tax", Uuid(502), &[5], &[5], 0));
@@ -428,13 +440,16 @@ fn a_broker_without_a_state_file_may_have_had_later_metadata() {
 #[test]
 fn a_restore_keeps_the_retention_and_the_drains_of_the_brokers() {
     let of_broker = |broker: &str, key: &str, value: &str| {
-        let (resource_name, name, value) = (broker.into(), key.into(), Some(value.into()));
+        let resource_name = broker.into();
+        let name = key.into();
+        let value = Some(value.into());
         ConfigRecord { resource_type: 4, resource_name, name, value, ..Default::default() }.into()
     };
     let own = topic("own", Uuid(501), &[5], &[5], 0).into_iter();
     let own =
         own.chain([config("own", "retention.ms", "5"), config("own", "retention.bytes", "6")]);
-    let (told, mut nodes) = (with(cluster(&[4], &[4], 0), own), nodes());
+    let told = with(cluster(&[4], &[4], 0), own);
+    let mut nodes = nodes();
     let then = [
         of_broker("", "log.retention.ms", "1"),
         of_broker("", "max.connections", "2"),
@@ -457,7 +472,8 @@ fn a_restore_keeps_the_retention_and_the_drains_of_the_brokers() {
 
 #[test]
 fn a_restore_neither_compacts_sooner_nor_allows_unclean_elections_again() {
-    let (told, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+    let told = cluster(&[4], &[4], 0);
+    let mut nodes = nodes();
     let then = [
         config("t", "unclean.leader.election.enable", "true"),
         config("t", "delete.retention.ms", "1"),
@@ -474,7 +490,8 @@ fn a_restore_neither_compacts_sooner_nor_allows_unclean_elections_again() {
 fn a_shorter_log_cannot_lead_by_an_unclean_election() {
     let changes = |allowed: &str, shorter_end: i64, has_elr: bool| {
         let allows = config("t", "unclean.leader.election.enable", allowed);
-        let (mut told, mut nodes) = (with(cluster(&[4, 5], &[4], 0), [allows]), nodes());
+        let mut told = with(cluster(&[4, 5], &[4], 0), [allows]);
+        let mut nodes = nodes();
         if !has_elr {
             told.features.remove(ELR_VERSION);
         }
@@ -495,7 +512,8 @@ fn a_shorter_log_cannot_lead_by_an_unclean_election() {
 
 #[test]
 fn a_topic_that_was_promoted_after_the_backup_stays_writable() {
-    let (key, mut nodes) = ("flowstone.mirror.state", nodes());
+    let key = "flowstone.mirror.state";
+    let mut nodes = nodes();
     let in_state = |state| with(cluster(&[4], &[4], 0), [config("t", key, state)]);
     nodes[1].metadata = metadata(&in_state("promoted"), 2, 20);
     let plan = plan(Some(&backup(&in_state("following"))), &nodes, &[]).unwrap();
@@ -506,7 +524,8 @@ fn a_topic_that_was_promoted_after_the_backup_stays_writable() {
 fn controllers_that_were_formatted_again_do_not_replace_the_metadata_of_the_brokers() {
     let features = bootstrap_records(MetadataVersion::LATEST, &[]).unwrap();
     let empty = with(Image::default(), features.into_iter().map(Into::into));
-    let (real, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+    let real = cluster(&[4], &[4], 0);
+    let mut nodes = nodes();
     add_log(&mut nodes, "t", T, (4, &[(0, 0)], 5));
     nodes[1].metadata = metadata(&real, 2, 90);
     let refused = Err(PlanError::FormattedAgain(ids(&[1])));
@@ -575,7 +594,8 @@ fn further_partitions_are_found_but_no_copy_with_a_date() {
 
 #[test]
 fn files_that_do_not_make_a_cluster_are_refused() {
-    let (backup, all) = (backup(&cluster(&[4], &[4], 0)), nodes());
+    let backup = backup(&cluster(&[4], &[4], 0));
+    let all = nodes();
     let refusal = |nodes: &[NodeState]| plan(Some(&backup), nodes, &[]).unwrap_err().to_string();
     assert_eq!(plan(None, &all, &[]), Err(PlanError::NoMetadata));
     assert!(refusal(&all[..3]).contains("add --without 6,7 if"));
@@ -614,7 +634,8 @@ fn choose(
 
 #[test]
 fn the_operator_chooses_between_two_topics_of_one_name() {
-    let (backup, mut nodes) = (backup(&cluster(&[4, 5], &[4, 5], 0)), nodes());
+    let backup = backup(&cluster(&[4, 5], &[4, 5], 0));
+    let mut nodes = nodes();
     add_log(&mut nodes, "t", T, (4, &[(0, 0)], 100));
     add_log(&mut nodes, "t", Uuid(501), (5, &[(0, 0)], 500));
     let Err(PlanError::Ambiguous(all)) = plan(Some(&backup), &nodes, &[]) else { panic!() };
@@ -628,7 +649,8 @@ fn the_operator_chooses_between_two_topics_of_one_name() {
 
 #[test]
 fn a_deletion_after_the_backup_holds() {
-    let (told, mut nodes) = (cluster(&[4, 5], &[4, 5], 0), nodes());
+    let told = cluster(&[4, 5], &[4, 5], 0);
+    let mut nodes = nodes();
     let removal = RemoveTopicRecord { topic_id: T, ..Default::default() };
     nodes[0].metadata = metadata(&with(told.clone(), [removal.into()]), 2, 20);
     nodes[0].metadata.deleted_topics.push(T);
@@ -679,7 +701,8 @@ fn a_restore_keeps_the_latest_credentials_unless_asked() {
         let principal = format!("User:{user}");
         AccessControlEntryRecord { id: Uuid(id), principal, ..Default::default() }.into()
     };
-    let (told, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+    let told = cluster(&[4], &[4], 0);
+    let mut nodes = nodes();
     let then = [user("admin", "hunter1"), user("gone", "x"), acl(1, "admin"), acl(2, "gone")];
     let now = [user("admin", "hunter2"), user("new", "x"), acl(3, "new")];
     nodes[0].metadata = metadata(&with(told.clone(), now), 2, 20);
@@ -762,7 +785,8 @@ fn inspected(has_store: bool, files: &[(&str, &str)]) -> Replica {
     let of_log = of_log.map(|(name, text)| (format!("/d/t-0/{name}"), text.into()));
     let of_dir = of_dir.map(|(name, text)| (format!("/d/{name}"), text.into()));
     let mut config = Config::dev("/d", 9092, &[]).unwrap().config;
-    (config.settings.node_id, config.settings.remote_storage_enable) = (4, has_store);
+    config.settings.node_id = 4;
+    config.settings.remote_storage_enable = has_store;
     let disk = Files(of_log.chain(of_dir).collect());
     let mut state = flowstone_repair::inspect(&disk, &config, "host", Timestamp(0)).unwrap();
     Replica { topic_id: T, directory: Uuid(1_004), ..state.replicas.remove(0) }
@@ -807,13 +831,16 @@ fn kept_logs_do_not_come_back_if_the_last_metadata_batch_is_lost() {
 
 #[test]
 fn a_log_that_ends_below_its_recovery_point_is_noticed_behind_a_snapshot() {
-    let (id, time) = (SnapshotId { end: Offset(10), epoch: LeaderEpoch(1) }, Timestamp(0));
-    let (mut snapshot, quorum) = (Vec::new(), (0, &KraftVoters::default()));
+    let id = SnapshotId { end: Offset(10), epoch: LeaderEpoch(1) };
+    let time = Timestamp(0);
+    let mut snapshot = Vec::new();
+    let quorum = (0, &KraftVoters::default());
     let append = |part: Bytes| snapshot.extend_from_slice(&part);
     snapshot_file::write(&Image::default(), id, time, quorum, time, append).unwrap();
     let mut batch = flowstone_batch::BatchBuilder::new(Offset(0));
     batch.push(time, None, Some(b"record"), &[]);
-    let (batch, segment) = (batch.build(), names::segment_file(Offset(0), FileKind::Log));
+    let batch = batch.build();
+    let segment = names::segment_file(Offset(0), FileKind::Log);
     let config = Config::dev("/d", 9092, &[]).unwrap().config;
     let owner = format!("version=1\nnode.id={}\ncluster.id=c\n", config.settings.node_id);
     for (flushed, has_unreadable_end) in [(1, false), (10, true)] {
@@ -831,7 +858,8 @@ fn a_log_that_ends_below_its_recovery_point_is_noticed_behind_a_snapshot() {
 
 #[test]
 fn a_broker_whose_snapshot_covers_the_damage_gets_the_repair() {
-    let (mut nodes, whole) = (nodes(), metadata(&cluster(&[4, 5], &[4, 5], 3), 1, 10));
+    let mut nodes = nodes();
+    let whole = metadata(&cluster(&[4, 5], &[4, 5], 3), 1, 10);
     nodes[1].metadata = whole.clone();
     nodes[2].metadata = Metadata { has_unreadable_end: true, ..whole };
     assert_eq!(plan(None, &nodes, &[]).unwrap().nodes, ids(&[1, 5]));
@@ -875,7 +903,8 @@ fn allow(
 #[test]
 fn a_restore_says_what_it_opens_to_everybody() {
     let acl = |id, resource_type, name: &str, pattern| allow(id, resource_type, name, pattern, 2);
-    let (then, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+    let then = cluster(&[4], &[4], 0);
+    let mut nodes = nodes();
     let now = with(then.clone(), topic("tax", Uuid(501), &[5], &[5], 0));
     let now = with(now, [acl(11, 2, "t", 4), acl(12, 4, "kafka-cluster", 3)]);
     nodes[1].metadata = metadata(&now, 2, 20);
@@ -900,7 +929,8 @@ fn a_topic_that_can_be_undeleted_keeps_its_acls_or_is_in_the_plan() {
     for (acl, kept, exposed) in
         [(reader(11, "tax", 3), 1, &[][..]), (reader(11, "t", 4), 0, &["t", "tax"][..])]
     {
-        let (then, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+        let then = cluster(&[4], &[4], 0);
+        let mut nodes = nodes();
         let now = with(then.clone(), topic("tax", Uuid(501), &[5], &[5], 0));
         let now = with(now, [acl, keep_record(Uuid(501), Timestamp(0), Timestamp(9))]);
         nodes[1].metadata = metadata(&now, 2, 20);
@@ -915,7 +945,8 @@ fn a_topic_that_can_be_undeleted_keeps_its_acls_or_is_in_the_plan() {
 fn a_mirror_topic_does_not_get_a_revoked_acl_back() {
     for (state, acls) in [("following", 0), ("promoted", 1)] {
         let now = with(cluster(&[4], &[4], 0), [config("t", "flowstone.mirror.state", state)]);
-        let (then, mut nodes) = (with(now.clone(), [reader(11, "t", 3)]), nodes());
+        let then = with(now.clone(), [reader(11, "t", 3)]);
+        let mut nodes = nodes();
         nodes[1].metadata = metadata(&now, 2, 20);
         let image = image_of(&plan(Some(&backup(&then)), &nodes, &[]).unwrap());
         assert_eq!(image.acls.len(), acls, "{state}");
@@ -924,7 +955,8 @@ fn a_mirror_topic_does_not_get_a_revoked_acl_back() {
 
 #[test]
 fn a_backup_of_another_history_deletes_no_topic() {
-    let (told, mut nodes) = (cluster(&[4], &[4], 0), nodes());
+    let told = cluster(&[4], &[4], 0);
+    let mut nodes = nodes();
     let backup = Backup { metadata: metadata(&told, 4, 90), ..Backup::default() };
     let removal = RemoveTopicRecord { topic_id: T, ..Default::default() };
     let rebuilt = with(told.clone(), [removal.into()]);

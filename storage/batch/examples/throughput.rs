@@ -75,7 +75,8 @@ fn measure_check(what: &str, batch: &Bytes, rules: &Rules) {
 fn measure(what: &str, batch: &Bytes, mut step: impl FnMut()) {
     let best = (0..5)
         .map(|_| {
-            let (start, mut steps) = (Instant::now(), 0_u32);
+            let start = Instant::now();
+            let mut steps = 0_u32;
             while start.elapsed().as_millis() < 60 {
                 (0..16).for_each(|_| step());
                 steps += 16;

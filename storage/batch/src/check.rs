@@ -393,7 +393,8 @@ fn inspect_compressed(
 ) -> Result<Inflated, Rejected> {
     let data = records.slice(HEADER_LEN..);
     check_readable(codec, &data).map_err(inflation)?;
-    let (count, limits) = (inspection.header.count, &inspection.rules.limits);
+    let count = inspection.header.count;
+    let limits = &inspection.rules.limits;
     let mut pieces = Pieces::new(codec, data, count, limits).map_err(inflation)?;
     let mut inflated = Inflated { bytes: 0, array: None };
     while let Some(found) = pieces.next_checked().map_err(inflation)? {

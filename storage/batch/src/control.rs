@@ -62,7 +62,8 @@ impl ControlType {
 
     /// A control record's key.
     pub fn key(self) -> [u8; 4] {
-        let ([v0, v1], [t0, t1]) = (KEY_VERSION.to_be_bytes(), (self as i16).to_be_bytes());
+        let [v0, v1] = KEY_VERSION.to_be_bytes();
+        let [t0, t1] = (self as i16).to_be_bytes();
         [v0, v1, t0, t1]
     }
 }

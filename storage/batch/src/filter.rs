@@ -118,8 +118,8 @@ impl Selection {
         }
         let mut header = BatchHeader { count: self.count, max_timestamp: self.latest, ..*old };
         if let Some(horizon) = horizon {
-            (header.attributes, header.base_timestamp) =
-                (old.attributes.with_delete_horizon(), horizon);
+            header.attributes = old.attributes.with_delete_horizon();
+            header.base_timestamp = horizon;
         }
         let mut array = Array::new(old.attributes.codec().map_err(BatchError::Codec)?);
         let mut index = 0;
@@ -182,7 +182,8 @@ fn walk(
     if count < 0 || last_offset_delta < 0 {
         return Err(Malformed::Count { count, last_offset_delta }.into());
     }
-    let (mut index, mut previous) = (0, -1);
+    let mut index = 0;
+    let mut previous = -1;
     let mut piece = |bytes: &[u8], records: i32| {
         let mut cursor = Cursor::new(bytes);
         for _ in 0..records {
@@ -197,7 +198,8 @@ fn walk(
                 }
             };
             visit(&record, Timestamp(timestamp.ok_or(Malformed::Timestamp)?));
-            (index, previous) = (index + 1, record.offset_delta);
+            index += 1;
+            previous = record.offset_delta;
         }
         match cursor.rest().len() {
             0 => Ok(()),
@@ -306,7 +308,8 @@ mod tests {
 
     fn identity(batch: &Bytes) -> (Offset, Offset, i32, LeaderEpoch, ProducerId, i16) {
         let it = BatchHeader::parse(batch).unwrap();
-        let (last, sequence) = (it.last_offset(), it.last_sequence());
+        let last = it.last_offset();
+        let sequence = it.last_sequence();
         (it.base_offset, last, sequence, it.leader_epoch, it.producer_id, it.producer_epoch)
     }
 

@@ -82,7 +82,8 @@ impl Inflater {
             Decoder::Lz4(frame) => frame.read(out)?,
             Decoder::ZstdWhole { data, bytes_max } => {
                 if !unzstd_whole(data, *bytes_max, out)? {
-                    let (context, data) = (DCtx::create(), data.clone());
+                    let context = DCtx::create();
+                    let data = data.clone();
                     self.decoder = Decoder::Zstd { context, data, at: 0 };
                     return self.read(out);
                 }
@@ -230,7 +231,8 @@ fn unzstd_piece(
     out: &mut Vec<u8>,
 ) -> Result<bool, BatchError> {
     out.reserve(PIECE_BYTES);
-    let (start, mut input) = (out.len(), InBuffer { src: data, pos: *at });
+    let start = out.len();
+    let mut input = InBuffer { src: data, pos: *at };
     let mut output = OutBuffer::around_pos(out, start);
     loop {
         let left = context.decompress_stream(&mut output, &mut input).map_err(|_| ZSTD_BAD)?;

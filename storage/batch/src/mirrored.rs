@@ -20,7 +20,8 @@ const OFFSET_MAX: Offset = Offset(1 << 62);
 
 /// Checks the batches of one write to a mirror topic. Their offsets must ascend. Of `rules`, only the sizes apply.
 pub fn check_mirrored(records: &Bytes, rules: &Rules) -> Result<Vec<Checked>, Rejected> {
-    let (mut all, mut end) = (Vec::new(), Offset::ZERO);
+    let mut all = Vec::new();
+    let mut end = Offset::ZERO;
     for batch in batches(records) {
         let (_, header, batch) = batch?;
         let BatchHeader { base_offset, count, last_offset_delta, attributes, .. } = header;

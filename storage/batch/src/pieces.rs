@@ -142,7 +142,9 @@ enum Whole {
 
 /// Goes by the records' lengths alone, and over `count_max` records at most.
 fn whole_records(buffer: &[u8], count_max: i32) -> Whole {
-    let (mut cursor, mut count, mut next_bytes) = (Cursor::new(buffer), 0, 0);
+    let mut cursor = Cursor::new(buffer);
+    let mut count = 0;
+    let mut next_bytes = 0;
     while count < count_max {
         let mut next = cursor;
         let len = match next.varint().map(usize::try_from) {
@@ -154,7 +156,8 @@ fn whole_records(buffer: &[u8], count_max: i32) -> Whole {
             next_bytes = len;
             break;
         }
-        (cursor, count) = (next, count + 1);
+        cursor = next;
+        count += 1;
     }
     Whole::Records { count, bytes: buffer.len() - cursor.rest().len(), next_bytes }
 }

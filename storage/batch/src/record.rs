@@ -152,7 +152,8 @@ pub(crate) fn survey(
     base: Timestamp,
 ) -> Result<Survey, Malformed> {
     let mut cursor = Cursor::new(records);
-    let (mut delta_min, mut delta_max) = (i64::MAX, i64::MIN);
+    let mut delta_min = i64::MAX;
+    let mut delta_max = i64::MIN;
     let mut keyless = false;
     for index in indexes {
         let record = RawRecord::read(&mut cursor, index)?;
@@ -198,7 +199,8 @@ pub fn records(batch: &Bytes, limits: &Limits) -> Result<Records, BatchError> {
         Codec::None => {}
         codec => {
             records.pieces = Some(Pieces::new(codec, records.array, header.count, limits)?);
-            (records.array, records.array_end) = (Bytes::new(), 0);
+            records.array = Bytes::new();
+            records.array_end = 0;
             records.next_piece()?;
         }
     }

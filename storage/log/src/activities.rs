@@ -81,7 +81,8 @@ const CONFLICTS: &[(Activity, Activity)] = &[
 
 /// For each activity, the bits of [`Activities::present`] that block it.
 const BLOCKERS: [u32; COUNT] = {
-    let (mut blockers, mut row) = ([0; COUNT], 0);
+    let mut blockers = [0; COUNT];
+    let mut row = 0;
     while row < CONFLICTS.len() {
         let (left, right) = (CONFLICTS[row].0 as usize, CONFLICTS[row].1 as usize);
         blockers[right] |= 1 << left;

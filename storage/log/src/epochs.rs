@@ -71,7 +71,8 @@ impl Epochs {
 
     /// Whether a batch has another epoch than the one that is known for its offsets. Old batches have none.
     pub fn contradict(&self, batch: &BatchHeader) -> bool {
-        let (known, told) = (self.of(batch.base_offset), batch.leader_epoch);
+        let known = self.of(batch.base_offset);
+        let told = batch.leader_epoch;
         known != told && known != LeaderEpoch::NONE && told != LeaderEpoch::NONE
     }
 

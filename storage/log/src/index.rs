@@ -75,14 +75,17 @@ impl OffsetIndex {
 
     /// Forgets every other entry where that leaves no more than `gap` bytes between two; never the last one.
     pub(crate) fn thin(&mut self, gap: u32) {
-        let (mut kept, mut before, mut at) = (0, 0, 0);
+        let mut kept = 0;
+        let mut before = 0;
+        let mut at = 0;
         while at < self.places.len() {
             if self.places.get(at + 1).is_some_and(|next| next.position - before <= gap) {
                 at += 1;
             }
             before = self.places[at].position;
             self.places[kept] = self.places[at];
-            (kept, at) = (kept + 1, at + 1);
+            kept += 1;
+            at += 1;
         }
         cut(&mut self.places, kept);
     }
@@ -310,7 +313,8 @@ mod tests {
     const BASE: Offset = Offset(100);
 
     fn sample() -> (OffsetIndex, TimeIndex) {
-        let (mut index, mut times) = (OffsetIndex::new(BASE), TimeIndex::new(BASE));
+        let mut index = OffsetIndex::new(BASE);
+        let mut times = TimeIndex::new(BASE);
         for step in 1..=10u32 {
             index.push(BASE.plus(i64::from(step) * 10), step * 5000);
             times.push(TimestampOffset {

@@ -192,7 +192,8 @@ impl Frame {
         let number = |at: usize| Some(u64::from_be_bytes(*frame[at..].first_chunk()?));
         let stamp = Stamp { generation: number(20)?, number: number(28)?, settled: number(36)? };
         let count = u32::from_be_bytes(*frame[44..].first_chunk()?) as usize;
-        let (mut entries, mut at) = (Vec::new(), FRAME_HEAD_BYTES);
+        let mut entries = Vec::new();
+        let mut at = FRAME_HEAD_BYTES;
         for _ in 0..count {
             entries.push(entry(&frame[..heads], &mut at, frame, len)?);
         }

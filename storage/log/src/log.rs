@@ -309,7 +309,8 @@ impl Log {
     /// Puts a batch at the log's end. Its producer is told afterwards: the snapshot of a segment that ends here must not
     /// know the batch.
     fn place(&mut self, header: &BatchHeader, now: Timestamp) -> Placed {
-        let (base_offset, last_offset) = (header.base_offset, header.last_offset());
+        let base_offset = header.base_offset;
+        let last_offset = header.last_offset();
         let sealed = self.must_roll(header, now).then(|| Box::new(self.roll(now)));
         self.epochs.assign(header.leader_epoch, base_offset);
         let position = self.active.bytes;
@@ -350,7 +351,8 @@ impl Log {
         let aborted = ended.aborted.clone();
         let (segment, index, times) = ended.seal(now);
         self.sealed.push(segment);
-        let (snapshot, epochs) = (self.producers.snapshot(), self.epochs.take_dirty());
+        let snapshot = self.producers.snapshot();
+        let epochs = self.epochs.take_dirty();
         Sealed { segment, index, times, aborted, next, snapshot, epochs }
     }
 

@@ -57,7 +57,8 @@ impl OffsetTable {
             None => self.topics.entry(topic.to_owned()).or_insert_with(|| Vec::with_capacity(1)),
         };
         let at = Block::among(blocks, index).unwrap_or_else(|at| {
-            let (number, offsets) = (index >> BLOCK_BITS, Vec::with_capacity(1));
+            let number = index >> BLOCK_BITS;
+            let offsets = Vec::with_capacity(1);
             blocks.insert(at, Block { number, offsets, text: String::new() });
             at
         });
@@ -126,7 +127,8 @@ mod tests {
 
     #[test]
     fn the_text_is_that_of_all_offsets_after_each_change() {
-        let (mut table, mut all) = (OffsetTable::default(), Offsets::new());
+        let mut table = OffsetTable::default();
+        let mut all = Offsets::new();
         let places = ["a-b", "a"].map(|topic| [256, 255, 0, 1_000, 7].map(|index| (topic, index)));
         for offset in [Some(1), Some(1), Some(2), None, None, Some(3), None] {
             for &(topic, index) in places.as_flattened() {

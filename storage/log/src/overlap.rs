@@ -85,7 +85,8 @@ impl Overlap {
             self.judge();
         }
         if self.paused_writes > 0 {
-            (self.paused_writes, self.beside_nanos) = (self.paused_writes - 1, self.alone_nanos);
+            self.paused_writes -= 1;
+            self.beside_nanos = self.alone_nanos;
         }
     }
 
@@ -95,7 +96,8 @@ impl Overlap {
             self.next_pause_writes = PAUSE_WRITES_MIN;
         }
         if self.beside_nanos > 2 * self.alone_nanos {
-            (self.paused_writes, self.overlapped_writes) = (self.next_pause_writes, 0);
+            self.paused_writes = self.next_pause_writes;
+            self.overlapped_writes = 0;
             self.next_pause_writes = PAUSE_WRITES_MAX.min(4 * self.next_pause_writes);
         }
     }

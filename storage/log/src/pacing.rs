@@ -63,9 +63,11 @@ impl Pacer {
     pub fn committed(&mut self, bytes: usize, began: Instant, now: Instant) {
         let is_alone = self.worked_at < began;
         if self.usual.is_zero() || is_alone && !self.is_usual_known {
-            (self.usual, self.is_usual_known) = (now.since(began), is_alone);
+            self.usual = now.since(began);
+            self.is_usual_known = is_alone;
         }
-        let (took, delayed) = (now.since(began), (self.usual * 2).max(DELAYED_MIN));
+        let took = now.since(began);
+        let delayed = (self.usual * 2).max(DELAYED_MIN);
         self.paced_commits = self.paced_commits.saturating_sub(1);
         let commit = Commit { began, ended: now, is_beside_reads: self.read_at >= began };
         // A raised limit is the first suspect. Pauses are for a drive that cannot take the lowest one.
@@ -82,7 +84,8 @@ impl Pacer {
                 (self.paced_commits + times * PACED_COMMITS).min(PACED_COMMITS_MAX);
         }
         if now.since(self.halved_at) >= CREDIT_HALF_LIFE {
-            (self.credit_bytes, self.halved_at) = (self.credit_bytes.map(|bytes| bytes / 2), now);
+            self.credit_bytes = self.credit_bytes.map(|bytes| bytes / 2);
+            self.halved_at = now;
         }
         for credit in &mut self.credit_bytes {
             *credit += CREDIT_FACTOR * bytes;

@@ -276,7 +276,8 @@ impl ProducerState {
 
     /// Whether the leader may append a marker.
     pub(crate) fn check_marker(&self, marker: &Marker) -> Result<(), ProducerError> {
-        let (producer, epoch) = (marker.producer.0, marker.epoch);
+        let producer = marker.producer.0;
+        let epoch = marker.epoch;
         self.check_epoch(producer, epoch)?;
         let Some(known) = self.producers.get(&producer) else { return Ok(()) };
         // The open transaction began after this marker was first written. The last epoch cannot be bumped.
@@ -284,7 +285,8 @@ impl ProducerState {
         if is_late && known.transaction.is_some() {
             return Err(ProducerError::Fenced { producer, epoch, current: known.epoch });
         }
-        let (epoch, current) = (marker.coordinator_epoch, known.coordinator_epoch);
+        let epoch = marker.coordinator_epoch;
+        let current = known.coordinator_epoch;
         if epoch < current {
             return Err(ProducerError::CoordinatorFenced { producer, epoch, current });
         }
@@ -323,7 +325,8 @@ impl ProducerState {
         let mut state = self.clone();
         for open in ended.filter(|open| open.first < end) {
             if let Some(producer) = state.producers.get_mut(&open.producer) {
-                (producer.epoch, producer.transaction) = (open.epoch, Some(open.first));
+                producer.epoch = open.epoch;
+                producer.transaction = Some(open.first);
             }
         }
         state.producers.retain(|_, producer| {
@@ -362,7 +365,8 @@ impl ProducerState {
         };
         let EndTxnMarker { coordinator_epoch } =
             EndTxnMarker::parse(record.value.as_deref()?).ok()?;
-        let (producer, epoch) = (header.producer_id, header.producer_epoch);
+        let producer = header.producer_id;
+        let epoch = header.producer_epoch;
         let marker = Marker { producer, epoch, coordinator_epoch, is_commit, bumps_epoch: false };
         self.end_transaction(header, &marker, now)
     }

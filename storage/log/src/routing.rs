@@ -297,7 +297,8 @@ impl Router {
                 }
             }
             Phase::Trial { windows } => {
-                let (medium, tried) = (self.window.medium, self.current());
+                let medium = self.window.medium;
+                let tried = self.current();
                 let has_changed_over = medium.on(tried) >= 3 * medium.on(self.preferred);
                 if has_changed_over || windows == TRIAL_WINDOWS_MAX {
                     self.end_trial(has_changed_over && Some(cost) < self.cost);
@@ -310,7 +311,8 @@ impl Router {
 
     fn end_trial(&mut self, has_won: bool) {
         if has_won {
-            (self.preferred, self.cost) = (self.preferred.other(), None);
+            self.preferred = self.preferred.other();
+            self.cost = None;
             self.pause_windows = PAUSE_WINDOWS_MIN;
         } else {
             self.pause_windows = (4 * self.pause_windows).min(PAUSE_WINDOWS_MAX);

@@ -216,7 +216,10 @@ pub struct Cut {
 /// `segment`'s offsets, from its base up to the next one's: a batch whose CRC is wrong is no batch then, nor is one whose
 /// offsets (the first is outside of the CRC) are not the segment's or do not follow those before it.
 pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) -> Cut {
-    let (mut start, mut at, mut next, mut left_out) = (0, 0, wanted.from, 0);
+    let mut start = 0;
+    let mut at = 0;
+    let mut next = wanted.from;
+    let mut left_out = 0;
     let mut follows = segment.map(|segment| segment.start);
     let mut has_empty_batch = false;
     let end = loop {
@@ -287,7 +290,8 @@ pub fn cut_first(windows: &[impl AsRef<[u8]>], wanted: Wanted, segment: &Range<O
         |end| Cut { range: 0..0, next: wanted.from, end, left_out: 0, has_empty_batch: false };
     let Some(raw) = header_at(windows, 0) else { return none(CutEnd::Window(HEADER_LEN)) };
     let Ok(header) = BatchHeader::parse(&raw) else { return none(CutEnd::NoBatch) };
-    let (bytes, last) = (header.total_len(), header.last_offset());
+    let bytes = header.total_len();
+    let last = header.last_offset();
     if header.base_offset < segment.start || !(wanted.from..segment.end).contains(&last) {
         return none(CutEnd::NoBatch);
     }
@@ -340,7 +344,8 @@ mod tests {
     /// How many batches a scan finds, how it ends, and where.
     fn scan(bytes: &[u8], base: i64) -> (usize, End, u64) {
         let mut scanner = Scanner::new(Offset(base), 0, Offset(base), bytes.len() as u64, true);
-        let (mut count, mut window) = (0, 0);
+        let mut count = 0;
+        let mut window = 0;
         loop {
             let at = scanner.position() as usize;
             match scanner.step(&bytes[at..(at + window).min(bytes.len())]) {

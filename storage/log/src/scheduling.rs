@@ -114,7 +114,8 @@ impl<W> Scheduler<W> {
         commits: Commits,
         wait: impl FnOnce() -> W,
     ) -> Ticket {
-        let (class, bytes) = (class as usize, bytes.max(REQUEST_BYTES_MIN));
+        let class = class as usize;
+        let bytes = bytes.max(REQUEST_BYTES_MIN);
         self.tickets += 1;
         let is_next = self.waiting[class].is_empty()
             && self.next_class().is_none_or(|other| self.rank(class) < self.rank(other));
@@ -201,7 +202,8 @@ mod tests {
     fn only_reads_get_the_extra_bytes() {
         let commits = Commits::Active { bytes: 0, extra_read_bytes: 7 << 20 };
         let begun = CLASSES.map(|class| {
-            let (mut drive, mut waiting) = (Scheduler::default(), 0);
+            let mut drive = Scheduler::default();
+            let mut waiting = 0;
             for _ in 0..20 {
                 drive.ask(class, 1 << 20, commits, || waiting += 1);
             }
@@ -212,7 +214,8 @@ mod tests {
 
     #[test]
     fn a_small_request_passes_a_large_one_only_if_that_gives_up() {
-        let (mut drive, commits) = (Scheduler::default(), active(0));
+        let mut drive = Scheduler::default();
+        let commits = active(0);
         let [first, large, small] =
             [1, 1 << 20, 2].map(|bytes| drive.ask(Class::Fetch, bytes, commits, || bytes));
         assert_eq!(drive.admit(commits), None);

@@ -5,7 +5,9 @@
 /// Like `partition_point` for the positions below `len`. Its steps grow with the result's distance from `len`.
 #[inline]
 pub fn point_from_end(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high, mut step) = (0, len, 1_usize);
+    let mut low = 0;
+    let mut high = len;
+    let mut step = 1_usize;
     while low < high {
         let at = high.saturating_sub(step).max(low.midpoint(high));
         if is_before(at) {

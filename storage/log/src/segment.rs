@@ -187,7 +187,9 @@ impl Active {
 
     /// What a sealed segment would be known by, were this one sealed now.
     pub fn describe(&self, modified: Timestamp) -> Segment {
-        let (base, bytes, largest) = (self.base, self.bytes, Some(self.largest));
+        let base = self.base;
+        let bytes = self.bytes;
+        let largest = Some(self.largest);
         Segment {
             base,
             bytes,
@@ -229,7 +231,8 @@ mod tests {
         for end in [100, 101, 102, 103, 150, 399, 400, 401, 699, 700] {
             let left = |header: &BatchHeader| header.last_offset() < Offset(end);
             let indexes = (whole.index.clone(), whole.times.clone());
-            let (first, created) = (whole.first_timestamp.unwrap(), whole.created);
+            let first = whole.first_timestamp.unwrap();
+            let created = whole.created;
             let aborted = TransactionIndex::new();
             let mut cut = Active::truncated(indexes, aborted, first, created, Offset(end));
             let mut position = 0;
@@ -255,14 +258,17 @@ mod tests {
             Some(start)
         });
         let starts: Vec<u64> = starts.collect();
-        let (mut index, mut times) = (OffsetIndex::new(Offset(100)), TimeIndex::new(Offset(100)));
+        let mut index = OffsetIndex::new(Offset(100));
+        let mut times = TimeIndex::new(Offset(100));
         index.push(all[49].last_offset(), starts[1] as u32);
         times.push(filled(all[..50].iter().copied()).largest.unwrap());
-        let (first, created) = (all[0].max_timestamp, Timestamp(7));
+        let first = all[0].max_timestamp;
+        let created = Timestamp(7);
         let reopened = Active::reopened(index.clone(), times.clone(), first, created);
         let mut grown = vec![(reopened, all.len())];
         for count in [1, 5, 49, 50, 51, 120] {
-            let (indexes, aborted) = ((index.clone(), times.clone()), TransactionIndex::new());
+            let indexes = (index.clone(), times.clone());
+            let aborted = TransactionIndex::new();
             let end = all[count].base_offset;
             grown.push((Active::truncated(indexes, aborted, first, created, end), count));
         }
@@ -288,7 +294,8 @@ mod tests {
     fn transactions_with_their_marker_behind_the_end_go() {
         let mut aborted = TransactionIndex::new();
         for last in [120, 140, 160] {
-            let (producer, first) = (ProducerId(1), Offset(last - 10));
+            let producer = ProducerId(1);
+            let first = Offset(last - 10);
             let (last, last_stable) = (Offset(last), Offset(last + 1));
             aborted.push(crate::AbortedTransaction { producer, first, last, last_stable });
         }

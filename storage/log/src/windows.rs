@@ -8,14 +8,16 @@ use flowstone_batch::{BatchHeader, HEADER_LEN};
 pub fn headers(
     mut windows: &[impl AsRef<[u8]>],
 ) -> impl Iterator<Item = (Range<usize>, BatchHeader)> {
-    let (mut passed, mut position) = (0, 0);
+    let mut passed = 0;
+    let mut position = 0;
     core::iter::from_fn(move || {
         while position - passed >= windows.first()?.as_ref().len() {
             passed += windows.split_off_first()?.as_ref().len();
         }
         let header =
             header_at(windows, position - passed).and_then(|raw| BatchHeader::parse(&raw).ok());
-        let (start, header) = (position, header.expect("the batches were checked"));
+        let start = position;
+        let header = header.expect("the batches were checked");
         position += header.total_len();
         Some((start..position, header))
     })
@@ -23,7 +25,8 @@ pub fn headers(
 
 /// The bytes of a batch header at `position` of `windows`, if they are all there.
 pub fn header_at(windows: &[impl AsRef<[u8]>], position: usize) -> Option<[u8; HEADER_LEN]> {
-    let (mut raw, mut len) = ([0; HEADER_LEN], 0);
+    let mut raw = [0; HEADER_LEN];
+    let mut len = 0;
     for part in within(windows, position..position + HEADER_LEN) {
         raw[len..][..part.len()].copy_from_slice(part);
         len += part.len();

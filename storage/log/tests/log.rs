@@ -71,7 +71,8 @@ fn full_indexes_and_far_offsets_roll() {
 #[test]
 fn indexes_rebuilt_from_batches_are_those_that_were_written() {
     let mut log = log(LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() });
-    let (mut headers, mut sealed) = (Vec::new(), None);
+    let mut headers = Vec::new();
+    let mut sealed = None;
     for at in 0.. {
         let header = header((at * 37) % 5000, NOW.0 + (at as i64 * 7919) % 1000);
         let Appended::Placed(placed) =
@@ -210,7 +211,8 @@ fn the_active_segment_goes_once_all_its_records_are_deleted() {
 fn indexes_with_fewer_entries_still_lead_to_every_batch() {
     const GAP: u64 = 512 << 10;
     let header = header(4_200, 0);
-    let (mut segment, mut positions) = (Active::new(Offset(0), NOW), Vec::new());
+    let mut segment = Active::new(Offset(0), NOW);
+    let mut positions = Vec::new();
     while segment.bytes < 1 << 30 {
         let at = positions.len() as i64;
         positions.push(segment.bytes);
@@ -218,7 +220,8 @@ fn indexes_with_fewer_entries_still_lead_to_every_batch() {
         let max_timestamp = Timestamp(1_000 + at - at % 7);
         segment.push(&BatchHeader { base_offset: Offset(at), max_timestamp, ..header }, 4096);
     }
-    let (full, last) = (segment.index_memory(), segment.clone().seal(NOW).2.last());
+    let full = segment.index_memory();
+    let last = segment.clone().seal(NOW).2.last();
     assert!(full > 2_000_000);
     for round in 0..12 {
         for (at, position) in positions.iter().enumerate().step_by(97) {

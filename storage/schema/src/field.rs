@@ -236,7 +236,8 @@ impl OldLength {
             Self::I32 => i32::from_be_bytes(reader.array()?),
         };
         if length < -1 {
-            let (count, remaining) = (length.into(), reader.remaining());
+            let count = length.into();
+            let remaining = reader.remaining();
             return Err(Problem::BadCount { count, remaining }.into());
         }
         Ok(u32::try_from(length).ok())

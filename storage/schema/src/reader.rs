@@ -51,7 +51,9 @@ impl<'a> Reader<'a> {
     /// Counts array elements or tagged fields against the limits, before memory is reserved for them. Each has `len_min` bytes or more.
     #[inline]
     pub(crate) fn count(&mut self, count: u32, len_min: usize) -> Result<(), Problem> {
-        let (limits, remaining, elements) = (self.limits, self.rest.len(), u64::from(count));
+        let limits = self.limits;
+        let remaining = self.rest.len();
+        let elements = u64::from(count);
         // An element of no bytes would let a count stand for nothing that arrived: take it for one.
         if elements * len_min.max(1) as u64 > remaining as u64 {
             return Err(Problem::BadCount { count: count.into(), remaining });

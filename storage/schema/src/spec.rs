@@ -233,10 +233,12 @@ fn read_each_tag(
     reader: &mut Reader<'_>,
     known: &mut KnownTags<'_>,
 ) -> Result<UnknownTags, DecodeError> {
-    let (count, mut unknown) = (reader.varint()?, Vec::new());
+    let count = reader.varint()?;
+    let mut unknown = Vec::new();
     reader.read_part(reader.rest(), |fields| fields.count(count, 1))?;
     for _ in 0..count {
-        let (tag, len) = (reader.varint()?, reader.varint()?);
+        let tag = reader.varint()?;
+        let len = reader.varint()?;
         let bytes = reader.take(len as usize)?;
         let (is_known, left) =
             reader.read_part(bytes, |value| (known(tag, value), value.remaining()));

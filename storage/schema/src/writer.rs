@@ -61,7 +61,8 @@ impl Writer {
 
     /// Appends all bytes to `parts`. Each long byte field is a part of its own, and no part is empty.
     pub fn into_parts(self, parts: &mut Vec<Bytes>) {
-        let (mut rest, mut taken) = (Bytes::from(self.bytes), 0);
+        let mut rest = Bytes::from(self.bytes);
+        let mut taken = 0;
         for (position, slice) in self.shared {
             parts.extend((position > taken).then(|| rest.split_to(position - taken)));
             parts.push(slice);
@@ -72,13 +73,15 @@ impl Writer {
 
     /// All bytes in one buffer.
     pub fn into_vec(mut self) -> Vec<u8> {
-        let (mut unmoved, mut end) = (self.bytes.len(), self.written());
+        let mut unmoved = self.bytes.len();
+        let mut end = self.written();
         self.bytes.resize(end, 0);
         // From the back, so that each byte moves once.
         for (position, slice) in self.shared.iter().rev() {
             let after = end - (unmoved - position);
             self.bytes.copy_within(*position..unmoved, after);
-            (unmoved, end) = (*position, after - slice.len());
+            unmoved = *position;
+            end = after - slice.len();
             self.bytes[end..after].copy_from_slice(slice);
         }
         self.bytes

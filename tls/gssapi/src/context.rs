@@ -59,7 +59,8 @@ impl Context {
         usage: c_int,
         store: &[(&CStr, Option<String>)],
     ) -> Result<Self, Error> {
-        let (library, none) = (library()?, null_mut());
+        let library = library()?;
+        let none = null_mut();
         let mut own =
             Self { library, own_name: none, peer_name: none, credential: none, handle: none };
         if let Some(principal) = &identity.principal {
@@ -79,7 +80,8 @@ impl Context {
         let mechanisms = Set { count: 1, elements: &raw const kerberos };
         // SAFETY: what the sets point to lives until the end of this function. The null arguments are optional.
         library.call(|minor| unsafe {
-            let (name, made) = (own.own_name, &mut own.credential);
+            let name = own.own_name;
+            let made = &mut own.credential;
             (library.gss_acquire_cred_from)(
                 minor,
                 name,
@@ -97,8 +99,11 @@ impl Context {
 
     /// Takes a message of the client. Returns the answer, and the client's name once the context is complete.
     pub fn accept(&mut self, message: &[u8]) -> Result<(Vec<u8>, Option<String>), Error> {
-        let (library, none, message) = (self.library, null_mut(), Buffer::of(message));
-        let (mut answer, mut flags) = (Output::new(), 0);
+        let library = self.library;
+        let none = null_mut();
+        let message = Buffer::of(message);
+        let mut answer = Output::new();
+        let mut flags = 0;
         // SAFETY: the handles are valid or null, the message outlives the call, and the null arguments are optional.
         let is_complete = library.call(|minor| unsafe {
             (library.gss_release_name)(minor, &mut self.peer_name);
@@ -135,8 +140,11 @@ impl Context {
 
     /// Takes a message of the server, which is empty at first. Returns the answer, and whether the context is complete.
     pub fn initiate(&mut self, message: &[u8]) -> Result<(Vec<u8>, bool), Error> {
-        let (library, none, message) = (self.library, null_mut(), Buffer::of(message));
-        let (mut answer, kerberos) = (Output::new(), Oid::of(KERBEROS));
+        let library = self.library;
+        let none = null_mut();
+        let message = Buffer::of(message);
+        let mut answer = Output::new();
+        let kerberos = Oid::of(KERBEROS);
         // SAFETY: as in `accept`.
         let is_complete = library.call(|minor| unsafe {
             let Self { handle, credential, peer_name, .. } = self;
@@ -161,7 +169,9 @@ impl Context {
 
     /// Adds a checksum to a message.
     pub fn wrap(&mut self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let (library, message, mut wrapped) = (self.library, Buffer::of(message), Output::new());
+        let library = self.library;
+        let message = Buffer::of(message);
+        let mut wrapped = Output::new();
         // SAFETY: as in `accept`. The library refuses a context that is null or not complete.
         library.call(|minor| unsafe {
             (library.gss_wrap)(minor, self.handle, 0, 0, &message, null_mut(), &mut wrapped)
@@ -171,7 +181,9 @@ impl Context {
 
     /// Checks the checksum of a message, and removes it.
     pub fn unwrap(&mut self, wrapped: &[u8]) -> Result<Vec<u8>, Error> {
-        let (library, wrapped, mut message) = (self.library, Buffer::of(wrapped), Output::new());
+        let library = self.library;
+        let wrapped = Buffer::of(wrapped);
+        let mut message = Output::new();
         // SAFETY: as in `wrap`.
         library.call(|minor| unsafe {
             (library.gss_unwrap)(minor, self.handle, &wrapped, &mut message, null_mut(), null_mut())
@@ -195,7 +207,9 @@ impl Drop for Context {
 
 /// The caller releases the name.
 fn import(library: &Library, text: &str, kind: &'static [u8]) -> Result<Handle, Error> {
-    let (text, kind, mut name) = (Buffer::of(text.as_bytes()), Oid::of(kind), null_mut());
+    let text = Buffer::of(text.as_bytes());
+    let kind = Oid::of(kind);
+    let mut name = null_mut();
     // SAFETY: the text outlives the call, which copies it.
     library.call(|minor| unsafe { (library.gss_import_name)(minor, &text, &kind, &mut name) })?;
     Ok(name)

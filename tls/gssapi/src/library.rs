@@ -176,7 +176,9 @@ impl Library {
 /// `default_realm` of the host's Kerberos configuration. It is empty if there is none.
 pub fn default_realm() -> Result<String, Error> {
     let library = library()?;
-    let (mut context, mut name, mut realm) = (null_mut(), null_mut(), String::new());
+    let mut context = null_mut();
+    let mut name = null_mut();
+    let mut realm = String::new();
     // SAFETY: the context and the name are used only after the call that made them has succeeded, and are freed once.
     unsafe {
         if (library.krb5_init_context)(&mut context) != 0 {

@@ -204,7 +204,8 @@ fn chain(leaf: &[u8], all: &[&[u8]]) -> Vec<Vec<u8>> {
 
 /// The local key id of an entry, and whether it is marked as trusted.
 fn attributes(bag: &mut Fields<'_, '_>) -> Decoded<(Option<Vec<u8>>, bool)> {
-    let (mut local_key_id, mut is_trusted) = (None, false);
+    let mut local_key_id = None;
+    let mut is_trusted = false;
     let attribute = |fields: &mut Fields<'_, '_>| {
         match asn1::id(fields)?.as_slice() {
             LOCAL_KEY_ID => local_key_id = Some(fields.take_set(asn1::octets)?),

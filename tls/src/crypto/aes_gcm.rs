@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn a_message_opens_only_unchanged_and_in_its_context() {
-        let (cipher, mut sealed) = (AesGcm::new(&[7; 32]), Vec::new());
+        let cipher = AesGcm::new(&[7; 32]);
+        let mut sealed = Vec::new();
         cipher.seal(b"here", b"text", &mut sealed);
         assert_eq!(cipher.open(b"here", &sealed).as_deref(), Some(&b"text"[..]));
         assert_eq!(cipher.open(b"there", &sealed), None);

@@ -113,11 +113,13 @@ mod tests {
         {
             let key = vec![7; bytes];
             let mut by_ring = crate::crypto::RecordKey::new(aead, &key);
-            let (mut sender, mut receiver) =
-                (RecordKey::new(aead, &key), RecordKey::new(aead, &key));
+            let mut sender = RecordKey::new(aead, &key);
+            let mut receiver = RecordKey::new(aead, &key);
             for len in [0, 1, 16_387, 17] {
-                let (nonce, plain) = ([len as u8; NONCE_LEN], vec![9; len]);
-                let (mut sealed, mut wanted) = (plain.clone(), plain.clone());
+                let nonce = [len as u8; NONCE_LEN];
+                let plain = vec![9; len];
+                let mut sealed = plain.clone();
+                let mut wanted = plain.clone();
                 let tag = sender.seal(nonce, b"header", &mut sealed);
                 assert_eq!(tag, by_ring.seal(nonce, b"header", &mut wanted));
                 assert_eq!(sealed, wanted);

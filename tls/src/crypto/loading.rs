@@ -117,7 +117,8 @@ impl Provider {
     ///
     /// `T` must be the C type that `data_type` stands for.
     unsafe fn get<T>(&self, key: &CStr, data_type: c_uint, value: &mut T) -> bool {
-        let (data, data_size) = (std::ptr::from_mut(value).cast(), size_of::<T>());
+        let data = std::ptr::from_mut(value).cast();
+        let data_size = size_of::<T>();
         let mut params = [
             Param { key: key.as_ptr(), data_type, data, data_size, return_size: usize::MAX },
             Param { key: null(), data_type: 0, data: null_mut(), data_size: 0, return_size: 0 },

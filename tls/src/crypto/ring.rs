@@ -134,8 +134,8 @@ impl GcmKey {
         data: &mut [u8],
         tag: [u8; TAG_LEN],
     ) -> bool {
-        let (nonce, context) =
-            (aead::Nonce::assume_unique_for_key(nonce), aead::Aad::from(context));
+        let nonce = aead::Nonce::assume_unique_for_key(nonce);
+        let context = aead::Aad::from(context);
         self.0.open_in_place_separate_tag(nonce, context, tag.into(), data, 0..).is_ok()
     }
 }

@@ -139,7 +139,8 @@ impl Format {
         let (parts, rest) = text.strip_prefix("RULE:[")?.split_once(':')?;
         let parts = parts.parse().ok()?;
         let (template, mut rest) = rest.split_once(']')?;
-        let (mut whole, mut substitution) = (None, None);
+        let mut whole = None;
+        let mut substitution = None;
         if let Some(inside) = rest.strip_prefix('(') {
             let (pattern, behind) = inside.split_once(')')?;
             whole = Some(Pattern::new(pattern).ok()?);

@@ -91,7 +91,8 @@ impl PlainUsers {
             return Err(PlainError::NoPassword);
         }
         // An unknown user is compared too, with what no digest of a password equals.
-        let (unknown, given) = ([vec![0; 32], vec![0; 32]], digest(password));
+        let unknown = [vec![0; 32], vec![0; 32]];
+        let given = digest(password);
         let known = self.0.get(user).unwrap_or(&unknown);
         if known.each_ref().map(|known| crypto::equal(known, &given)) == [false, false] {
             return Err(PlainError::InvalidCredentials);

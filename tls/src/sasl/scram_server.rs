@@ -94,7 +94,8 @@ impl ClientFirst {
         let exists = credential.is_some();
         let credential = credential.unwrap_or(decoy);
         let nonce = format!("{}{nonce}", self.nonce);
-        let (salt, iterations) = (encode(&credential.salt), credential.iterations);
+        let salt = encode(&credential.salt);
+        let iterations = credential.iterations;
         let challenge = format!("r={nonce},s={salt},i={iterations}");
         let message = challenge.clone().into_bytes();
         let other = credential.clone();
@@ -139,7 +140,8 @@ impl Challenged {
             // `&` and not `&&`: both are always known here.
             crypto::equal(&made, &known.stored_key) & (proof.len() == known.stored_key.len())
         };
-        let (first, other) = (proves(&self.credential), proves(&self.other));
+        let first = proves(&self.credential);
+        let other = proves(&self.other);
         let proved = if first { &self.credential } else { &self.other };
         let signature = crypto::hmac(mechanism.hash(), &proved.server_key, &signed);
         if (first | other) & self.exists {

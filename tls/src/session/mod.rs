@@ -68,8 +68,8 @@ pub struct Opened {
 
 impl Session {
     pub(crate) fn connecting(client: UnbufferedClientConnection) -> Result<Self, Refusal> {
-        let (mut handshake, mut outgoing) =
-            (Handshake::new(Side::Client(Box::new(client))), Vec::new());
+        let mut handshake = Handshake::new(Side::Client(Box::new(client)));
+        let mut outgoing = Vec::new();
         handshake.advance(&mut outgoing)?;
         Ok(Self::new(Stage::Handshake(handshake), outgoing))
     }
@@ -132,7 +132,8 @@ impl Session {
         let suite = handshake.common().negotiated_cipher_suite();
         let certificate = handshake.common().peer_certificates().and_then(<[_]>::first).cloned();
         self.stage = Stage::Traffic(Box::new(handshake.into_traffic()?));
-        (self.suite, self.peer_certificate) = (suite, certificate);
+        self.suite = suite;
+        self.peer_certificate = certificate;
         Ok(())
     }
 
@@ -144,7 +145,8 @@ impl Session {
     /// After the handshake, decrypts the record at the start of `tls` in place. Returns `None` if the record is not whole,
     /// or if the peer has closed the connection before it.
     pub fn open(&mut self, tls: &mut [u8]) -> Result<Option<Opened>, Refusal> {
-        let (traffic, end) = (self.stage.traffic()?, record_bytes(tls));
+        let traffic = self.stage.traffic()?;
+        let end = record_bytes(tls);
         let data = match tls.get_mut(..end) {
             _ if traffic.is_closed => return Ok(None),
             _ if end > RECORD_BYTES_MAX => {

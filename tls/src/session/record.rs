@@ -67,7 +67,8 @@ impl Direction {
 
     /// Appends a record of this type to `tls`. `append` appends its content.
     pub fn seal(&mut self, kind: u8, tls: &mut Vec<u8>, append: impl FnOnce(&mut Vec<u8>)) {
-        let (start, (sequence, nonce)) = (tls.len(), self.advance());
+        let start = tls.len();
+        let (sequence, nonce) = self.advance();
         tls.extend_from_slice(&[if self.is_tls13 { DATA } else { kind }, 3, 3, 0, 0]);
         tls.extend_from_slice(&nonce[NONCE_LEN - self.sent_nonce_bytes..]);
         append(tls);
@@ -112,7 +113,8 @@ impl Direction {
 
     /// The sequence number and the nonce of the next record.
     fn advance(&mut self) -> (u64, [u8; NONCE_LEN]) {
-        let (sequence, mut nonce) = (self.sequence, self.iv);
+        let sequence = self.sequence;
+        let mut nonce = self.iv;
         self.sequence = sequence.checked_add(1).expect("2^64 records take centuries");
         for (byte, other) in nonce.iter_mut().rev().zip(sequence.to_le_bytes()) {
             *byte ^= other;

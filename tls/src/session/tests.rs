@@ -131,7 +131,8 @@ fn a_client_resumes_its_session() {
         for kind in [HandshakeKind::Full, HandshakeKind::Resumed] {
             let theirs =
                 ClientConnection::new(Arc::clone(&config), "localhost".try_into().unwrap());
-            let (mut ours, mut theirs) = (server.accept(), Connection::from(theirs.unwrap()));
+            let mut ours = server.accept();
+            let mut theirs = Connection::from(theirs.unwrap());
             exchange(&mut ours, &mut theirs, 100);
             assert_eq!(theirs.handshake_kind(), Some(kind));
             check_both_ways(&mut ours, &mut theirs, 100);
@@ -159,7 +160,8 @@ fn carry(from: &mut Session, to: &mut Session) -> Result<Vec<u8>, Refusal> {
 
 fn connected(suite: &str) -> (Session, Session) {
     let (client, server) = sides(suite);
-    let (mut client, mut server) = (client.connect("localhost").unwrap(), server.accept());
+    let mut client = client.connect("localhost").unwrap();
+    let mut server = server.accept();
     for _ in 0..2 {
         carry(&mut client, &mut server).unwrap();
         carry(&mut server, &mut client).unwrap();
@@ -173,14 +175,16 @@ fn check(suite: &str, records: &[(u8, &[u8])], wanted: Result<&str, &str>) {
     for (kind, content) in records {
         client.send_record(*kind, content).unwrap();
     }
-    let (got, told) = (carry(&mut client, &mut server), carry(&mut server, &mut client));
+    let got = carry(&mut client, &mut server);
+    let told = carry(&mut server, &mut client);
     assert_eq!(server.send(&[IoSlice::new(b"x")]).is_ok(), wanted.is_ok());
     assert_eq!(told.and(got), wanted.map(Vec::from).map_err(|alert| Refusal::Ended(alert.into())));
 }
 
 #[test]
 fn records_against_the_rules_end_the_connection_with_an_alert() {
-    let (unexpected, data) = (Err("UnexpectedMessage"), (DATA, &b"a"[..]));
+    let unexpected = Err("UnexpectedMessage");
+    let data = (DATA, &b"a"[..]);
     for suite in [TLS12, TLS13] {
         check(suite, &[(DATA, &[]), data, (ALERT, &[1, 90]), (ALERT, &[1, 0]), data], Ok("a"));
         check(suite, &[(ALERT, &[2, 80]), data], Err("InternalError"));
@@ -212,7 +216,8 @@ fn a_changed_or_repeated_record_gives_no_data() {
         for at in 0..=30 {
             let (mut client, mut server) = connected(suite);
             client.send(&[IoSlice::new(b"x")]).unwrap();
-            let (mut record, mut plain) = (take(&mut client.outgoing), Vec::new());
+            let mut record = take(&mut client.outgoing);
+            let mut plain = Vec::new();
             if at < record.len() {
                 record[at] ^= 1;
             }

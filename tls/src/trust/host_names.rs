@@ -72,9 +72,11 @@ fn check_constraints(host: &str, own: &X509Ref, cas: &[X509]) -> Result<(), Refu
 
 /// Whether a name in a certificate is that of a host. A star in its first label stands for any part of one label.
 fn is_name_of(name: &str, host: &str) -> bool {
-    let (name, host) = (name.to_ascii_lowercase(), host.to_ascii_lowercase());
+    let name = name.to_ascii_lowercase();
+    let host = host.to_ascii_lowercase();
     let by_star = || {
-        let ((pattern, domain), (label, rest)) = (name.split_once('.')?, host.split_once('.')?);
+        let (pattern, domain) = name.split_once('.')?;
+        let (label, rest) = host.split_once('.')?;
         let (before, behind) = pattern.split_once('*')?;
         label.strip_prefix(before)?.strip_suffix(behind)?;
         Some(domain == rest && domain.contains('.'))

@@ -114,7 +114,8 @@ pub fn validate(
 /// name of its CA for self-signed, and Java does not. The signature is still verified, over the bytes that were parsed.
 fn renamed(certificate: &X509) -> Result<X509, ErrorStack> {
     let copy = X509::from_der(&certificate.to_der()?)?;
-    let (name, value) = (copy.subject_name().as_ptr(), c"peer".as_ptr().cast());
+    let name = copy.subject_name().as_ptr();
+    let value = c"peer".as_ptr().cast();
     // SAFETY: nothing else refers to the copy or its name. The value ends with a zero, and libcrypto copies it.
     succeeded(unsafe {
         sys::X509_NAME_add_entry_by_NID(

@@ -52,7 +52,8 @@ impl Trusted {
     /// the first CA with the right name, but a renewed CA has the same name and another key.
     pub(super) fn path(&self, sent: &[X509], now: Timestamp) -> Result<Vec<X509>, Refusal> {
         let (own, intermediates) = sent.split_first().expect("rustls passes a certificate");
-        let (mut tried, mut refusal) = (Vec::new(), Refusal::UnknownIssuer);
+        let mut tried = Vec::new();
+        let mut refusal = Refusal::UnknownIssuer;
         for anchor in sent.iter().flat_map(|certificate| self.issuers_of(certificate)) {
             if tried.contains(&anchor) {
                 continue;

@@ -31,7 +31,8 @@ fn handshake(
     client: &ClientTls,
     host: &str,
 ) -> (Session, Session, [Option<Refusal>; 2]) {
-    let (mut client, mut server) = (client.connect(host).unwrap(), server.accept());
+    let mut client = client.connect(host).unwrap();
+    let mut server = server.accept();
     let errors = talk(&mut client, &mut server);
     (client, server, errors)
 }
@@ -361,7 +362,8 @@ fn damaged_stores_are_refused() {
                 _ => None,
             };
             let read = |_: &str| Ok(store.to_vec());
-            let (value, read) = (&value, &read);
+            let value = &value;
+            let read = &read;
             let settings = Settings { value, read, revocation_lists: &[], clock: || NOW };
             ClientTls::new(&settings, "")
         };
@@ -396,7 +398,8 @@ fn bytes_go_through_in_both_directions() {
 }
 
 fn check_sending(from: &mut Session, to: &mut Session, sent: &[u8]) {
-    let (mut tls, mut plain) = (Vec::new(), Vec::new());
+    let mut tls = Vec::new();
+    let mut plain = Vec::new();
     let (start, end) = sent.split_at(sent.len() / 3);
     from.send(&[IoSlice::new(start), IoSlice::new(end)]).unwrap();
     from.take_outgoing(&mut tls);
@@ -424,7 +427,8 @@ fn plaintext_is_no_handshake() {
 #[test]
 fn a_new_certificate_has_the_old_names() {
     let names = |file| server(&[("keystore.location", file)]).unwrap().names;
-    let (client, other) = (names("client.pem"), names("self-signed.pem"));
+    let client = names("client.pem");
+    let other = names("self-signed.pem");
     assert_eq!(client.check_new(&client, false, false), Ok(()));
     let error = client.check_new(&other, false, true).unwrap_err();
     assert!(error.to_string().contains("ssl.allow.dn.changes"), "{error}");
@@ -458,7 +462,8 @@ fn changed_bytes_do_no_harm() {
         random ^= random << 17;
         (random % below as u64) as usize
     };
-    let (mut refused, mut done) = (0, 0);
+    let mut refused = 0;
+    let mut done = 0;
     for turn in 0..600 {
         let mut sides = [clients[turn % 2].connect("localhost").unwrap(), mutual.accept()];
         let at = next(12);
@@ -510,7 +515,8 @@ fn clients_with_certificates_show_them_each_time() {
 fn a_first_message_that_comes_byte_by_byte_is_answered() {
     let mut client =
         client(&[("truststore.location", "ca.pem")]).unwrap().connect("localhost").unwrap();
-    let (mut server, mut hello) = (server(&BROKER).unwrap().accept(), Vec::new());
+    let mut server = server(&BROKER).unwrap().accept();
+    let mut hello = Vec::new();
     client.take_outgoing(&mut hello);
     for byte in hello {
         server.receive(&[byte], &mut Vec::new()).unwrap();

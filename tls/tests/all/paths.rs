@@ -41,7 +41,8 @@ fn client_with(properties: &[(&str, &str)]) -> ClientTls {
 /// The subjects of the client and of the server, or the reason of the side that refuses the other.
 fn connect(client: &ClientTls, server: &ServerTls, host: &str) -> Result<[String; 2], String> {
     client.check(server, host).map_err(|why| why.to_string())?;
-    let (mut client, mut server) = (client.connect(host).unwrap(), server.accept());
+    let mut client = client.connect(host).unwrap();
+    let mut server = server.accept();
     assert_eq!(talk(&mut client, &mut server), [None, None]);
     Ok([server, client].map(|side| side.peer_subject().unwrap_or_default()))
 }
@@ -173,7 +174,8 @@ fn name_constraints_apply_to_a_host_name_in_the_common_name() {
 #[test]
 fn p521_and_pss_keys_work_on_both_sides() {
     for name in ["p521", "pss"] {
-        let (file, subject) = (path(&format!("{name}.pem")), format!("CN={name},O=Acme"));
+        let file = path(&format!("{name}.pem"));
+        let subject = format!("CN={name},O=Acme");
         let own = server(&[("keystore.location", &file)]).unwrap();
         // rustls signs with an RSASSA-PSS key in TLS 1.3 only.
         for version in VERSIONS.into_iter().filter(|version| (name, *version) != ("pss", "TLSv1.2"))

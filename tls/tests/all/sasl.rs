@@ -54,7 +54,8 @@ fn messages_are_those_of_kafka() {
         else {
             panic!("{line}");
         };
-        let (user, password) = (str::from_utf8(user).unwrap(), str::from_utf8(password).unwrap());
+        let user = str::from_utf8(user).unwrap();
+        let password = str::from_utf8(password).unwrap();
         let credential = Credential::new(mechanism, password, salt, ITERATIONS);
         assert_eq!((&credential.stored_key, &credential.server_key), (stored_key, server_key));
 
@@ -64,7 +65,8 @@ fn messages_are_those_of_kafka() {
             let message = str::from_utf8(message).unwrap();
             message.split(',').find_map(|part| part.strip_prefix("r=")).unwrap().to_owned()
         };
-        let (ours, both) = (nonce(first), nonce(challenge));
+        let ours = nonce(first);
+        let both = nonce(challenge);
         let is_token = server.is_token;
         let (server, message) =
             server.challenge(Some(credential), &DECOYS, both.strip_prefix(&ours).unwrap());

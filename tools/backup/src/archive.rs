@@ -47,11 +47,14 @@ impl Archive {
             latest => latest?,
         };
         // A store that forbids deletions has all earlier manifests.
-        let (after, mut newest, mut token) = (format!("{latest:020}"), latest, None);
+        let after = format!("{latest:020}");
+        let mut newest = latest;
+        let mut token = None;
         loop {
             let Page { names, next } = self.page(MANIFESTS, Some(after.clone()), token).await?;
             let numbers = names.iter().filter_map(|name| name.strip_suffix(".json")?.parse().ok());
-            (newest, token) = (numbers.fold(newest, u64::max), next);
+            newest = numbers.fold(newest, u64::max);
+            token = next;
             if token.is_none() {
                 return Ok(newest);
             }
@@ -71,7 +74,8 @@ impl Archive {
     /// Reads a manifest.
     pub async fn manifest(&self, number: u64) -> Result<Manifest, Error> {
         let name = manifest_name(number);
-        let (bytes, damaged) = (self.get(&name).await?, Error::Damaged(name.clone()));
+        let bytes = self.get(&name).await?;
+        let damaged = Error::Damaged(name.clone());
         let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
         let heading = parts.next().and_then(|line| serde_json::from_slice::<Heading>(line).ok());
         let Some((heading, body)) = heading.zip(parts.next()) else { return Err(damaged) };
@@ -94,7 +98,8 @@ impl Archive {
         number: u64,
         manifest: &Manifest,
     ) -> Result<bool, Error> {
-        let (name, encrypted) = (manifest_name(number), self.keys.is_some());
+        let name = manifest_name(number);
+        let encrypted = self.keys.is_some();
         let body = self.seal(&name, &json_line(manifest))?;
         let sha256 = checksum(&name, VERSION, encrypted, &body);
         let heading = json_line(&Heading { version: VERSION, encrypted, sha256 });
@@ -141,7 +146,9 @@ impl Archive {
 
     /// Writes or deletes objects in any order. No action is under way afterwards, also after a failure.
     pub(crate) async fn change_all(&self, changes: Vec<(String, Action)>) -> Result<(), Error> {
-        let (mut changes, mut started, mut result) = (changes.into_iter(), VecDeque::new(), Ok(()));
+        let mut changes = changes.into_iter();
+        let mut started = VecDeque::new();
+        let mut result = Ok(());
         loop {
             let room = if result.is_ok() { ACTIONS_AT_ONCE - started.len() } else { 0 };
             started

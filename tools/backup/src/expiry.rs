@@ -26,7 +26,8 @@ impl Writer {
     pub async fn expire(&mut self, keep_ms: i64, now: i64) -> Result<u64, Error> {
         let is_old = |time: i64| now.saturating_sub(time) >= keep_ms;
         let ended = self.ended_generations(is_old);
-        let (mut bytes, mut expired) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut expired = Vec::new();
         for key in self.manifest.partition_keys() {
             let has_ended = ended.contains(&key.generation);
             let starts = &self.manifest.partition(key).log_starts;
@@ -82,7 +83,8 @@ impl Writer {
         let number = self.number;
         while self.delete_replaced(key, |it| it.index.from < start && it.manifest < number).await? {
         }
-        let (directory, mut bytes) = (self.manifest.directory(key), 0);
+        let directory = self.manifest.directory(key);
+        let mut bytes = 0;
         let entries = &mut self.manifest.partition_mut(key).entries;
         while let Some(first) = entries.first() {
             if first.end <= start {

@@ -47,7 +47,8 @@ impl Writer {
             }
         }
         let partition = self.manifest.partition_mut(key);
-        (partition.end, partition.leader_epoch) = (Some(start), None);
+        partition.end = Some(start);
+        partition.leader_epoch = None;
         true
     }
 }

@@ -75,8 +75,8 @@ impl Writer {
                 return Ok(Entry { merged: index.level, ..index.clone() });
             }
         }
-        let (mut segments, mut batches) =
-            (Segments::new(&self.archive, &self.manifest), Vec::new());
+        let mut segments = Segments::new(&self.archive, &self.manifest);
+        let mut batches = Vec::new();
         segments.add_entries(key, std::slice::from_ref(index), index.from);
         while batches.len() as u64 <= index.bytes
             && let Some(segment) = segments.read(key).await

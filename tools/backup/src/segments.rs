@@ -26,7 +26,8 @@ impl Segment {
         if offsets.start <= self.entry.from && self.entry.end <= offsets.end {
             return self;
         }
-        let (mut kept, mut entries) = (Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        let mut entries = Vec::new();
         for (_, header, batch) in batches(&self.batches).map_while(Result::ok) {
             if offsets.contains(&header.last_offset().0) {
                 kept.extend_from_slice(batch);
@@ -49,7 +50,8 @@ pub struct Unreadable {
 impl Unreadable {
     /// What the object's loss means for its partition.
     pub fn describe(&self, topic: &str, index: i32) -> String {
-        let (first, last) = (self.offsets.start, self.offsets.end.saturating_sub(1));
+        let first = self.offsets.start;
+        let last = self.offsets.end.saturating_sub(1);
         format!("{}. It holds the offsets {first} to {last} of {topic}-{index}", self.error)
     }
 }
@@ -128,7 +130,8 @@ impl<'a> Segments<'a> {
     }
 
     async fn read_ahead(&mut self) {
-        let (archive, manifest) = (self.archive, self.manifest);
+        let archive = self.archive;
+        let manifest = self.manifest;
         let request = |key, entry: &Entry| archive.request(&manifest.directory(key), entry);
         let mut bytes = self.ahead.iter().fold(0, |sum, it| it.1.bytes.saturating_add(sum));
         while self.ahead.len() < ACTIONS_AT_ONCE && bytes < AHEAD_BYTES_MAX {
@@ -182,7 +185,8 @@ impl<'a> Segments<'a> {
         let (_, newest) = self.newest.as_ref().filter(|(_, it)| it.id == self.manifest.id)?;
         let topic = newest.topics.get(&key.generation)?;
         let entries = &topic.partitions.get(key.index as usize)?.entries;
-        let (all, unread) = (Entry::sum(entries)?, &self.unread[&key]);
+        let all = Entry::sum(entries)?;
+        let unread = &self.unread[&key];
         (all.from <= unread.start && unread.end <= all.end).then(|| entries.clone())
     }
 }

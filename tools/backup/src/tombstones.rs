@@ -95,7 +95,8 @@ impl Writer {
         if partition.caught_up.is_some() || !self.has_late_gap(key, fetched, partition.began, now) {
             return None;
         }
-        let (end, records) = (self.position(key).0, self.records(key));
+        let end = self.position(key).0;
+        let records = self.records(key);
         (records > 0).then(|| {
             self.manifest.partition_mut(key).may_lack_tombstones_from.get_or_insert(end);
             Doubt { end, records }

@@ -133,10 +133,11 @@ impl Writer {
 
     /// Notes that the source's log has continued these generations since their groups and ACLs were read.
     pub fn confirm(&mut self, generations: &[u32]) {
-        let (topics, all_acls) = (&self.manifest.topics, Rc::new(self.manifest.acls.clone()));
+        let topics = &self.manifest.topics;
+        let all_acls = Rc::new(self.manifest.acls.clone());
         for generation in generations {
-            let (Topic { groups, acls, .. }, all_acls) =
-                (&topics[generation], Rc::clone(&all_acls));
+            let Topic { groups, acls, .. } = &topics[generation];
+            let all_acls = Rc::clone(&all_acls);
             let confirmed = Confirmed { groups: groups.clone(), acls: acls.clone(), all_acls };
             self.confirmed.insert(*generation, confirmed);
         }
@@ -185,7 +186,8 @@ impl Writer {
             for generation in by_name.get(&seen.name).into_iter().flatten() {
                 let topic = self.manifest.topic_mut(*generation);
                 if topic.id == seen.id {
-                    (topic.ended, topic.replication_factor) = (None, seen.replication_factor);
+                    topic.ended = None;
+                    topic.replication_factor = seen.replication_factor;
                     let count = topic.partitions.len().max(seen.partitions.len());
                     topic.partitions.resize(count, Partition::default());
                     found = Some(*generation);
@@ -204,7 +206,8 @@ impl Writer {
         topic.see_compaction(effective, now);
         topic.defaults.clone_from(effective);
         topic.defaults.retain(|name, _| !own.contains_key(name));
-        (topic.configs, topic.lacks_configs) = (own, false);
+        topic.configs = own;
+        topic.lacks_configs = false;
     }
 
     /// Notes all ACLs of the source.
@@ -267,7 +270,8 @@ impl Writer {
         topic.ended = Some(now);
         if let Some(Confirmed { groups, acls, all_acls }) = self.confirmed.remove(&generation) {
             topic.last_patterns = Some(topic.patterns(&all_acls).cloned().collect());
-            (topic.groups, topic.acls) = (groups, acls);
+            topic.groups = groups;
+            topic.acls = acls;
         }
         let empty = |old: &mut Partition| Partition {
             source_end: old.source_end.take(),
@@ -416,12 +420,15 @@ impl Writer {
     async fn write_segments(&mut self, mut keys: &[PartitionKey]) -> Result<(), Error> {
         while !keys.is_empty() {
             // An object is a copy of its buffer, so only some are made at a time.
-            let (mut objects, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
+            let mut objects = Vec::new();
+            let mut entries = Vec::new();
+            let mut bytes = 0;
             while bytes < 2 * self.sizes.segment_bytes
                 && let Some(key) = keys.split_off_first()
             {
                 let buffer = &self.buffers[key];
-                let (directory, mut entry) = (self.manifest.directory(*key), buffer.entry.clone());
+                let directory = self.manifest.directory(*key);
+                let mut entry = buffer.entry.clone();
                 objects.push(self.archive.object(&directory, &mut entry, &buffer.bytes)?);
                 entries.push((*key, entry));
                 bytes += buffer.bytes.len();
@@ -432,7 +439,8 @@ impl Writer {
                 let (end, leader_epoch) = self.position(key);
                 self.buffers.remove(&key);
                 let partition = self.manifest.partition_mut(key);
-                (partition.end, partition.leader_epoch) = (Some(end), leader_epoch);
+                partition.end = Some(end);
+                partition.leader_epoch = leader_epoch;
                 partition.entries.push(entry);
             }
             self.write_indexes(written).await?;
@@ -443,7 +451,8 @@ impl Writer {
     /// Replaces the last entries of these partitions by an index, while enough of them have one rank.
     async fn write_indexes(&mut self, mut keys: Vec<PartitionKey>) -> Result<(), Error> {
         while !keys.is_empty() {
-            let (mut objects, mut changed) = (Vec::new(), Vec::new());
+            let mut objects = Vec::new();
+            let mut changed = Vec::new();
             for key in keys.drain(..) {
                 let entries = &self.manifest.partition(key).entries;
                 let rank = entries.last().expect("an entry was just added").rank();

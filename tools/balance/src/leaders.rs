@@ -27,7 +27,8 @@ impl Planner<'_> {
                 let Some(slot) = self.best_follower(partition) else { continue };
                 let [leader, follower] =
                     [0, slot].map(|at| &self.nodes[self.planned[partition][at]]);
-                let (more, fewer) = (leader.load.leaders, follower.load.leaders);
+                let more = leader.load.leaders;
+                let fewer = follower.load.leaders;
                 if leader.is_active
                     && more > fewer + 1
                     && band.excess(more) + band.deficit(fewer) > 0

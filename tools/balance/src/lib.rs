@@ -95,7 +95,8 @@ impl<'a> Planner<'a> {
             nodes.push(Node { id, rack, disk_bytes, is_active, load: Load::default() });
             at
         };
-        let (mut racks, mut positions) = (BTreeMap::new(), BTreeMap::new());
+        let mut racks = BTreeMap::new();
+        let mut positions = BTreeMap::new();
         for (at, broker) in brokers.iter().enumerate() {
             let rack = broker.rack.as_ref().map(|name| *racks.entry(name).or_insert(at));
             positions.insert(broker.id, add(broker.id, rack, broker.disk_bytes, broker.is_active));
@@ -173,7 +174,8 @@ impl Band {
     /// The band from `even` minus to `even` plus the larger of `even * share` and `slack`. It
     /// always includes the whole numbers next to `even`.
     fn around(even: f64, share: f64, slack: u64) -> Self {
-        let (width, below) = ((even * share).max(slack as f64), even as u64);
+        let width = (even * share).max(slack as f64);
+        let below = even as u64;
         let ceiling = |value: f64| value as u64 + u64::from(((value as u64) as f64) < value);
         let (low, high) = (ceiling(even - width), (even + width) as u64);
         Self { low: low.min(below), even, high: high.max(ceiling(even)) }

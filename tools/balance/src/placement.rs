@@ -59,7 +59,8 @@ impl Planner<'_> {
     /// In the rack with the fewest replicas of the partition, the broker with the emptiest disks. An empty replica goes to
     /// the broker with the fewest replicas.
     fn best_destination(&self, partition: usize, from: usize) -> Option<usize> {
-        let (bytes, knows_disks) = (self.partitions[partition].bytes, self.knows_disks());
+        let bytes = self.partitions[partition].bytes;
+        let knows_disks = self.knows_disks();
         let free = self.active().filter(|node| !self.planned[partition].contains(node));
         free.min_by_key(|at| {
             let node = &self.nodes[*at];

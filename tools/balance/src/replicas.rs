@@ -95,7 +95,8 @@ impl Planner<'_> {
             ((measure.of(&planner.nodes[node].load) as f64 / band(node).even).to_bits(), node)
         };
         let mut by_fullness: BTreeSet<_> = self.active().map(|node| entry(self, node)).collect();
-        let (mut offers, mut has_moved) = (self.offers(measure, choice), false);
+        let mut offers = self.offers(measure, choice);
+        let mut has_moved = false;
         while let Some(&(fullness, from)) = by_fullness.iter().rfind(|it| !offers[it.1].is_empty())
         {
             // Brokers that differ by no more than the tolerance exchange nothing, even if neither can reach its band.

@@ -157,11 +157,14 @@ pub fn parse_time(text: &str) -> Option<i64> {
     }
     let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
     let (time, zone_minutes) = split_zone(time)?;
-    let (mut date, mut time) = (date.split('-'), time.split(':'));
+    let mut date = date.split('-');
+    let mut time = time.split(':');
     let year = date.next()?.parse().ok().filter(|year| *year >= 1970)?;
     let number = |part: Option<&str>| part?.parse::<i8>().ok();
-    let (month, day) = (number(date.next())?, number(date.next())?);
-    let (hour, minute) = (number(time.next())?, number(time.next())?);
+    let month = number(date.next())?;
+    let day = number(date.next())?;
+    let hour = number(time.next())?;
+    let minute = number(time.next())?;
     let seconds = time.next().map_or(Some(0.0), |part| part.parse::<f64>().ok())?;
     if !(0.0..60.0).contains(&seconds) || date.next().is_some() || time.next().is_some() {
         return None;
@@ -194,7 +197,8 @@ fn split_zone(time: &str) -> Option<(&str, i64)> {
         4 => digits.split_at(2),
         _ => return None,
     };
-    let (hours, minutes): (i64, i64) = (hours.parse().ok()?, minutes.parse().ok()?);
+    let hours: i64 = hours.parse().ok()?;
+    let minutes: i64 = minutes.parse().ok()?;
     let ahead = hours * 60 + minutes;
     let ahead = if zone.starts_with('-') { -ahead } else { ahead };
     (hours < 24 && minutes < 60).then_some((time.trim_end(), ahead))

@@ -46,7 +46,8 @@ impl Time {
                 let layout = cluster.topic(topic)?;
                 let led = layout.led(&layout.indices());
                 let mut first_from = |ms| cluster.offsets(topic, &led, ms);
-                let (first, behind) = (first_from(unusual.start)?, first_from(unusual.end)?);
+                let first = first_from(unusual.start)?;
+                let behind = first_from(unusual.end)?;
                 // The offset is -1 if no record is as late.
                 if first.iter().any(|(index, at)| *at >= 0 && behind.get(index) != Some(at)) {
                     return Ok(true);

@@ -47,7 +47,8 @@ pub fn tls(
     const TRUSTSTORE: &str = "KAFKA_TLS_TRUSTSTORE_FILE";
     const PASSWORD: &str = "KAFKA_CERTIFICATE_PASSWORD";
     let kind = variables.take(TYPE).map_or_else(|| "JKS".to_owned(), |it| it.to_uppercase());
-    let (client_auth, truststore) = (variables.take(CLIENT_AUTH), variables.take(TRUSTSTORE));
+    let client_auth = variables.take(CLIENT_AUTH);
+    let truststore = variables.take(TRUSTSTORE);
     let mut listeners = settings.listeners();
     listeners.retain(|_, protocol| protocol.has_tls());
     if listeners.is_empty() {
@@ -104,7 +105,8 @@ pub fn sasl(
     let Accounts { clients, broker, controller } = Accounts::take(variables, files)?;
     settings.fill(ENABLED, &MECHANISMS.map(SaslMechanism::name).join(","), DEFAULT);
     let has_jaas_file = settings.get("flowstone.jaas.file").is_some();
-    let (mut scram, mut has_default) = (BTreeMap::new(), false);
+    let mut scram = BTreeMap::new();
+    let mut has_default = false;
     for listener in listeners.keys() {
         let own_key = format!("listener.name.{listener}.{ENABLED}");
         let (own, others) = if settings.is_for_controllers(listener) {

@@ -113,7 +113,8 @@ fn controller_address(settings: &mut Settings, id: &str) -> String {
     let standard = "PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL";
     settings.fill(MAP, standard, DEFAULT);
     for (key, rest) in [("listeners", format!("//{address}")), (MAP, "PLAINTEXT".to_owned())] {
-        let (list, source) = (settings.list(key), settings.source(key).to_owned());
+        let list = settings.list(key);
+        let source = settings.source(key).to_owned();
         if !list.iter().any(|it| it.starts_with("CONTROLLER:")) {
             settings.set(key, &format!("{},CONTROLLER:{rest}", list.join(",")), &source);
         }

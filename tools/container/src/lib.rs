@@ -95,7 +95,8 @@ pub fn plan(
     environment: impl IntoIterator<Item = (String, String)>,
     files: &dyn Files,
 ) -> Result<Plan, String> {
-    let (mut variables, mut warnings) = (Variables::new(environment), Vec::new());
+    let mut variables = Variables::new(environment);
+    let mut warnings = Vec::new();
     let mut settings = files::mounted(files)?;
     let is_bitnami = variables.are_bitnamis();
     // The image itself sets this variable, for commands that format or edit the configuration file.

@@ -60,7 +60,8 @@ pub fn scram_users(
 ) -> Result<Vec<ScramUser>, String> {
     const DIR: &str = "FLOWSTONE_SCRAM_USERS";
     const OWN: &str = "FLOWSTONE_SCRAM_NODE_USER";
-    let (mechanism, mut users) = (SaslMechanism::ScramSha512, Vec::new());
+    let mechanism = SaslMechanism::ScramSha512;
+    let mut users = Vec::new();
     if let Some(dir) = variables.take(DIR) {
         let names = files.list(&dir).map_err(|why| format!("{DIR}: cannot read {dir}: {why}"))?;
         // Kubernetes keeps the versions of a Secret in hidden directories.

@@ -158,8 +158,10 @@ fn names_and_values_are_read_as_the_images_read_them() {
 fn a_jaas_file_is_read_only_if_it_can_serve_a_listener() {
     let options =
         "KAFKA_OPTS=-Xmx1g -Djava.security.auth.login.config=/jaas -Djava.security.krb5.conf=/krb5";
-    let (plain, secured) = (format!("{KRAFT}|{options}"), format!("{KRAFT}|{SASL}|{options}"));
-    let (file, key) = ([("/jaas", "")], "flowstone.jaas.file");
+    let plain = format!("{KRAFT}|{options}");
+    let secured = format!("{KRAFT}|{SASL}|{options}");
+    let file = [("/jaas", "")];
+    let key = "flowstone.jaas.file";
     assert_eq!(value(&secured, &file, key), "/jaas");
     assert_eq!(value(&plain, &file, key), "");
     assert_eq!(planned(&plain, &[]).unwrap().krb5_config.as_deref(), Some("/krb5"));
@@ -282,7 +284,8 @@ fn unused_data_and_volumes_are_named() {
     let warnings = |variables: &str, files: &[(&str, &str)]| {
         planned(variables, files).unwrap().warnings.concat()
     };
-    let (data, volume) = (("/var/lib/kafka/data/meta.properties", ""), ("/bitnami", "volume"));
+    let data = ("/var/lib/kafka/data/meta.properties", "");
+    let volume = ("/bitnami", "volume");
     assert!(warnings("KAFKA_LOG_DIRS=/new", &[data]).contains("/var/lib/kafka/data is not served"));
     assert!(warnings("", &[data, volume]).contains("/bitnami gets no data"));
     assert_eq!(warnings("KAFKA_LOG_DIRS=/var/lib/kafka/data/,/bitnami/x", &[data, volume]), "");
@@ -294,7 +297,8 @@ fn no_new_metadata_log_replaces_that_of_the_data() {
         let config = loaded(&format!("{variables}|KAFKA_LOG_DIRS={dirs}"), &[]).unwrap();
         check_directories(&config, "a", &Mounted(&[("/old/meta.properties", version), (log, "")]))
     };
-    let (metadata, orders) = ("/old/__cluster_metadata-0", "/old/orders-0");
+    let metadata = "/old/__cluster_metadata-0";
+    let orders = "/old/orders-0";
     check(KRAFT, "/old,/new", "version=1", metadata).unwrap();
     assert!(check(KRAFT, "/new,/old", "version=1", metadata).unwrap_err().ends_with("DIR=/old"));
     assert!(

@@ -94,7 +94,8 @@ impl Variables {
         name: &str,
         files: &dyn Files,
     ) -> Result<Option<String>, String> {
-        let (value, of_file) = (self.take(name), format!("{name}_FILE"));
+        let value = self.take(name);
+        let of_file = format!("{name}_FILE");
         self.take(&of_file).map_or(Ok(value), |path| read_text(files, &path, &of_file).map(Some))
     }
 

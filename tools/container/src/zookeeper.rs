@@ -99,7 +99,8 @@ impl Broker {
     pub fn requests(&self, entry: &str) -> Vec<u8> {
         let path = sized(self.znode.as_bytes());
         let acl = [number(1), number(ALL_PERMISSIONS), sized(b"world"), sized(b"anyone")].concat();
-        let (persistent, no_watch) = (number(0), vec![0]);
+        let persistent = number(0);
+        let no_watch = vec![0];
         let requests = [
             vec![number(1), number(CREATE), path.clone(), sized(entry.as_bytes()), acl, persistent],
             vec![number(2), number(GET_DATA), path, no_watch],
@@ -111,7 +112,10 @@ impl Broker {
 
 /// The request that begins a session.
 pub fn connect_request() -> Vec<u8> {
-    let (version, last_zxid, session, password) = (number(0), vec![0; 8], vec![0; 8], [0; 16]);
+    let version = number(0);
+    let last_zxid = vec![0; 8];
+    let session = vec![0; 8];
+    let password = [0; 16];
     sized(&[version, last_zxid, number(SESSION_TIMEOUT_MS), session, sized(&password)].concat())
 }
 

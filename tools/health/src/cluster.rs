@@ -121,7 +121,8 @@ fn io_choice(cluster: &ClusterFacts) -> Option<Finding> {
     };
     let refused = of(Kind::UringRefused).map(|it| format!("{} uses epoll", it.subject));
     let evidence: Vec<_> = refused.map(|line| line.replace(char::is_control, " ")).collect();
-    let (as_wanted, causes) = (texts(Kind::IoAsWanted), texts(Kind::UringRefused));
+    let as_wanted = texts(Kind::IoAsWanted);
+    let causes = texts(Kind::UringRefused);
     let advice = format!(
         "epoll is as durable as io_uring, but slower. The cause: {causes}. To keep epoll, set flowstone.io=epoll."
     );

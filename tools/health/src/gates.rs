@@ -80,7 +80,8 @@ pub fn can_stop(
         let heard = voters.iter().filter(|it| it.lag.is_some() && it.silent_ms <= SILENCE_MS_MAX);
         let heard = heard.filter(|it| !it.is_only_broker && !cluster.stuck.contains_key(&it.id));
         let stays = |voter: &&Voter| !nodes.contains(&voter.id);
-        let (left, all) = (heard.filter(stays).count(), voters.len());
+        let left = heard.filter(stays).count();
+        let all = voters.len();
         let found = format!("{left} of {all} voters would run");
         if quorum.leader < 0 {
             let advice = "No other replica can become the leader. Start the controllers first.";

@@ -43,7 +43,8 @@ impl ClusterAcls {
     /// `acls` is `None` if the cluster has no authorizer.
     pub fn new(acls: Option<BTreeSet<Acl>>, is_open: Option<bool>) -> Self {
         let has_authorizer = acls.is_some();
-        let (mut literal, mut patterns) = (BTreeMap::<String, Access>::new(), Vec::new());
+        let mut literal = BTreeMap::<String, Access>::new();
+        let mut patterns = Vec::new();
         let all = acls.into_iter().flatten();
         for acl in all.filter(|it| it.resource_type == AclResource::Topic.number()) {
             if acl.pattern_type == AclPattern::Literal.number() && acl.resource_name != "*" {
@@ -316,7 +317,8 @@ impl Copying {
         if *deny == Rule::placeholder() {
             return !self.must_refuse(source);
         }
-        let (access, deny) = (source.granted(&self.source), reading(deny));
+        let access = source.granted(&self.source);
+        let deny = reading(deny);
         !access.includes(&deny)
             && access.includes(&Rule { permission: AclPermission::Allow.number(), ..deny })
     }

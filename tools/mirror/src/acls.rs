@@ -97,7 +97,8 @@ impl<N: Network + Clone> Flow<N> {
             let is_copy = state == MirrorState::Following && mark.stage.is_none();
             // The ACLs that are removed with a promoted topic stay in the cluster to which the clients will return.
             if is_copy && !mark.is_original && mark.cluster() == source.id.as_deref() {
-                let (source, scope) = (self.name_in_source(&copy), Scope::Narrowing);
+                let source = self.name_in_source(&copy);
+                let scope = Scope::Narrowing;
                 let is_protected = self.host.rule_for(&source, false) != Ok(None);
                 let source_id = mark.origin.rsplit('/').next().unwrap_or_default().to_owned();
                 let copying = Copying::default();

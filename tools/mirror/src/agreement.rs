@@ -28,7 +28,8 @@ impl<N: Network + Clone> Flow<N> {
             changes.extend(mark.map(|mark| (topic, mark)));
         }
         for (topic, mark) in changes {
-            let (name, own) = (&topic.name, &mut topic.target_configs.own);
+            let name = &topic.name;
+            let own = &mut topic.target_configs.own;
             // A promotion may have begun since the survey.
             if state_of(&target.topic_config(name).await?.own) != state_of(own) {
                 return Err(Error::Invalid(format!("{name} has just changed, and is read again")));
@@ -83,7 +84,8 @@ impl<N: Network + Clone> Flow<N> {
     /// The fingerprint that follows the progress of a topic. All partitions count, because a new one has no progress.
     pub(crate) fn rule_after(&self, topic: &Surveyed, all: &Changes) -> Result<String, String> {
         let name = &topic.source.name;
-        let (own, ids) = (self.host.fingerprint(name), Some(topic.topic_ids()));
+        let own = self.host.fingerprint(name);
+        let ids = Some(topic.topic_ids());
         let progress = all.range((name.clone(), 0)..=(name.clone(), i32::MAX)).flat_map(|it| it.1);
         let of_copy = progress.filter(|it| it.topic_ids == ids && !it.rule.is_empty());
         let mut stored: Vec<&str> = of_copy.map(|it| &*it.rule).collect();

@@ -46,7 +46,9 @@ impl<N: Network> Pair<'_, N> {
             return Ok(None);
         }
         let start = self.0.start().await?.max(self.1.start().await?);
-        let (mut low, mut high, mut found) = (start, end, Vec::new());
+        let mut low = start;
+        let mut high = end;
+        let mut found = Vec::new();
         while low < high {
             let middle = low + (high - low) / 2;
             match self.first_shared(middle..high).await? {
@@ -114,7 +116,8 @@ fn likeness((a, ours): &Batch, (b, theirs): &Batch) -> Result<Option<Likeness>, 
     if a.crc == b.crc {
         return Ok(Some(Likeness::Same));
     }
-    let (limits, mut found) = (Limits::default(), None);
+    let limits = Limits::default();
+    let mut found = None;
     let mut others = records(theirs, &limits)?;
     let mut other = others.next().transpose()?;
     for record in records(ours, &limits)? {

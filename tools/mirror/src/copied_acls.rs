@@ -34,7 +34,8 @@ impl<N: Network + Clone> Flow<N> {
         if changed.is_empty() {
             return Ok(());
         }
-        let (topic, now) = (self.config.policy.copied_acls(), self.host.wall_clock());
+        let topic = self.config.policy.copied_acls();
+        let now = self.host.wall_clock();
         let records = changed.iter().map(|(name, it)| keyed(&**name, json!(it).to_string(), now));
         let factor = self.config.replication.offsets;
         match write_internal(target, (&topic, factor), &mut None, records.collect()).await {

@@ -87,7 +87,8 @@ impl<N: Network + Clone> Flow<N> {
         &self,
         target: &mut Cluster<N>,
     ) -> Result<Exclusions, Error> {
-        let (config, (all, is_new)) = (&self.config, self.read_exclusions(target).await?);
+        let config = &self.config;
+        let (all, is_new) = self.read_exclusions(target).await?;
         if !is_new {
             return Ok(all);
         }

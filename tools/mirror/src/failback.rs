@@ -78,7 +78,9 @@ impl Surveyed {
     /// Names the offsets after the `shared` ones that a partition of the promoted topic with this start has deleted.
     fn name_gap(&self, (index, start): (i32, i64), shared: i64) -> Option<String> {
         let next = self.gap(index, shared, start).filter(|_| shared > 0)?;
-        let (promoted, name, last) = (&self.source.name, &self.name, start - 1);
+        let promoted = &self.source.name;
+        let name = &self.name;
+        let last = start - 1;
         Some(format!("{promoted}-{index} has deleted offsets {next} to {last}, which {name} lacks"))
     }
 
@@ -100,10 +102,12 @@ impl<N: Network + Clone> Flow<N> {
         clients: &mut Clients<N>,
         topic: &Surveyed,
     ) -> Result<ReturnPlan, Error> {
-        let (name, saved) = (&topic.name, fork_topic(&topic.name));
+        let name = &topic.name;
+        let saved = fork_topic(&topic.name);
         let is_whole = topic.target_mark.stage != Some(Stage::Filling);
         let Some(original) = topic.target.as_ref().filter(|_| is_whole) else {
-            let (promoted, has_begun) = (&topic.source.name, topic.is_half_returned());
+            let promoted = &topic.source.name;
+            let has_begun = topic.is_half_returned();
             let starts = clients.0.offsets(promoted, &topic.source.indices(), EARLIEST).await?;
             let shared = |index| topic.source_mark.promoted_at(index).filter(|_| has_begun);
             let gaps =
@@ -147,7 +151,8 @@ impl<N: Network + Clone> Flow<N> {
         topic: &Surveyed,
         original: &Topic,
     ) -> Result<ReturnPlan, Error> {
-        let (promoted, name) = (&topic.source.name, &topic.name);
+        let promoted = &topic.source.name;
+        let name = &topic.name;
         let forks = forks(clients, topic, original, topic.is_unrelated()).await?;
         let mut plan = ReturnPlan { recreates: !forks.is_empty(), forks, ..ReturnPlan::default() };
         let (source, target) = clients;
@@ -189,7 +194,8 @@ impl<N: Network + Clone> Flow<N> {
         shared: i64,
         plan: &mut ReturnPlan,
     ) -> Result<(), Error> {
-        let (promoted, name) = (&topic.source.name, &topic.name);
+        let promoted = &topic.source.name;
+        let name = &topic.name;
         let mut next = topic.source_mark.next_record(index, shared);
         let clear_from =
             topic.target_mark.promoted_at(index).filter(|_| self.has_token_keys(topic));
@@ -225,7 +231,8 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Whether the target's topic is a compacted copy with tokens as keys, and the source has the clear keys.
     pub(crate) fn has_token_keys(&self, topic: &Surveyed) -> bool {
-        let (source, target) = (&topic.source_mark, &topic.target_mark);
+        let source = &topic.source_mark;
+        let target = &topic.target_mark;
         self.host.tokenises_keys(&topic.source.name)
             && is_compacted(&topic.target_configs)
             && source.rule.is_empty()
@@ -255,7 +262,8 @@ impl<N: Network + Clone> Flow<N> {
         if topic.step != Step::Create {
             return Box::pin(self.perform_return(clients, topic, plan.recreates, progress)).await;
         }
-        let (target, name) = (&mut clients.1, &topic.name);
+        let target = &mut clients.1;
+        let name = &topic.name;
         match self.create_copy(target, topic).await {
             // A running mirror creates the topic too.
             Err(error) if error.is(ErrorCode::TopicAlreadyExists) => {

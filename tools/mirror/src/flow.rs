@@ -218,8 +218,10 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     async fn work(&self) {
-        let (tasks, every) = (Tasks::new(usize::MAX), self.config.every);
-        let (source, target) = (&self.config.source, &self.config.target);
+        let tasks = Tasks::new(usize::MAX);
+        let every = self.config.every;
+        let source = &self.config.source;
+        let target = &self.config.target;
         tasks.push(self.watch_lag());
         tasks.push(self.compare_at_gaps());
         if self.config.mode == Mode::Copy {
@@ -290,7 +292,8 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Whether a line about this subject is due.
     fn is_news(&self, subject: String) -> bool {
-        let (mut warned, now) = (self.warned.borrow_mut(), self.now());
+        let mut warned = self.warned.borrow_mut();
+        let now = self.now();
         warned.retain(|_, at| now.since(*at) < REPEATED_AFTER);
         let is_news = warned.len() < WARNINGS_MAX && !warned.contains_key(&subject);
         warned.extend(is_news.then_some((subject, now)));

@@ -123,7 +123,8 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
     }
 
     async fn follow(&mut self) -> Result<(), Error> {
-        let (topic, original) = (self.surveyed(), self.clients.1.topic(self.name).await?);
+        let topic = self.surveyed();
+        let original = self.clients.1.topic(self.name).await?;
         if !forks(self.clients, topic, &original, self.saving.is_unrelated).await?.is_empty() {
             return Err(Error::Invalid(new_fork(self.name)));
         }
@@ -185,13 +186,15 @@ impl<'a, N: Network + Clone> Attempt<'a, N> {
     async fn fill(&mut self) -> Result<(), Error> {
         let saved = self.read_saved_ends().await?;
         let Self { flow, topic, name, clients, fork_name, saving, ends, progress, .. } = self;
-        let (topic, name) = (*topic, *name);
+        let topic = *topic;
+        let name = *name;
         let starts = clients.1.offsets(fork_name, &saved.indices(), EARLIEST).await?;
         let mut forked = Forks::new();
         if let Some(topic) = topic {
             forked = forks(clients, topic, &saved, saving.is_unrelated).await?;
         }
-        let ((source, target), mut reading) = (&mut **clients, flow.clients().1);
+        let (source, target) = &mut **clients;
+        let mut reading = flow.clients().1;
         let created = new_topic_soon(target, name, self.deleted.as_ref()).await?;
         let mark = saving.at(Stage::Filling).to_string();
         if saving.is_given_up {
@@ -324,7 +327,8 @@ impl<N: Network + Clone> Flow<N> {
             Some((_, mark)) if mark.stage == Some(Stage::Filling) => Original::Filling,
             Some(_) => return Ok(false),
         };
-        let (mut clients, fork_name) = (self.clients(), fork_topic(name));
+        let mut clients = self.clients();
+        let fork_name = fork_topic(name);
         let target = &mut clients.1;
         target.refresh(None).await?;
         let (fork, of_fork) = fork_state(target, &fork_name).await?;
@@ -340,7 +344,8 @@ impl<N: Network + Clone> Flow<N> {
         if own.as_ref().is_some_and(|it| must_fill_again(&Mark::of(it).1, fork)) {
             let half_filled = target.topic(name).await?;
             delete_topic(target, &half_filled).await?;
-            (original, deleted) = (Original::Deleted, Some(half_filled));
+            original = Original::Deleted;
+            deleted = Some(half_filled);
         }
         let configs = of_fork.or(own).expect("one of the topics exists");
         let saving = Mark { is_given_up: true, ..Mark::of(&configs).1.at(Stage::Saving) };

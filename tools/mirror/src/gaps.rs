@@ -76,7 +76,8 @@ impl Tombstones {
 
     /// Notes that the copy has all records of the source, or none.
     pub fn complete_at(&mut self, now_ms: i64) {
-        (self.complete_ms, self.compared) = (Some(now_ms), None);
+        self.complete_ms = Some(now_ms);
+        self.compared = None;
     }
 }
 
@@ -122,7 +123,8 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Which missing offsets the partition may pass, or why it must stop.
     async fn compare_at_gap(&self, shared: &Shared) -> Result<Result<Comparison, String>, Error> {
-        let (topic, index) = (Rc::clone(&shared.borrow().topic), shared.borrow().index);
+        let topic = Rc::clone(&shared.borrow().topic);
+        let index = shared.borrow().index;
         let (mut source, mut target) = self.clients();
         let end = offset_of(&mut source, &topic.source.name, index, LATEST).await?;
         let from = shared.borrow().copied.unwrap_or_else(|| shared.borrow().read).offset;
@@ -171,7 +173,8 @@ impl<N: Network + Clone> Flow<N> {
         let start = source.start().await?;
         let copy = target.topic(&topic.name).await?;
         let all = target.producers_in_transactions(&copy, &[index]).await?;
-        let (mut markers, mut kept) = (Vec::new(), Vec::new());
+        let mut markers = Vec::new();
+        let mut kept = Vec::new();
         for open in &all {
             if start > end || may_lack_marker(&mut source, open, end).await? {
                 let mut marker = BatchBuilder::new(Offset(end + markers.len() as i64))
@@ -233,7 +236,8 @@ async fn may_lack_marker(
     open: &ProducerState,
     end: i64,
 ) -> Result<bool, Error> {
-    let (mut next, mut has_gap) = (end, false);
+    let mut next = end;
+    let mut has_gap = false;
     source.seek(open.current_txn_start_offset);
     while let Some((header, _)) = source.next().await? {
         has_gap |= header.base_offset.0 > next || (header.count == 0 && end_of(&header) > next);

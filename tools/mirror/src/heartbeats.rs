@@ -18,7 +18,8 @@ impl<N: Network + Clone> Flow<N> {
         (from, to): (&ClusterConfig, &ClusterConfig),
         every: Duration,
     ) {
-        let (topic, mut producer) = ((HEARTBEATS, self.config.replication.heartbeats), None);
+        let topic = (HEARTBEATS, self.config.replication.heartbeats);
+        let mut producer = None;
         loop {
             let record = heartbeat(&from.label, &to.label, self.host.wall_clock());
             let written = write_internal(&mut cluster, topic, &mut producer, vec![record]).await;

@@ -88,7 +88,8 @@ impl<N: Network + Clone> Flow<N> {
         view: View<'_>,
         low: u64,
     ) -> Result<(Values, Option<u64>), Error> {
-        let (mut values, mut next) = (Values::new(), None::<u64>);
+        let mut values = Values::new();
+        let mut next = None::<u64>;
         while let Some(batch) = reader.next().await? {
             reader.each_key(&self.viewed(&batch, view).await?, |hash, record| {
                 if record.is_tombstone {

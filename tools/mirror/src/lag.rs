@@ -56,7 +56,8 @@ pub fn metrics<N: Network + Clone>(flows: &[Flow<N>]) -> String {
         }
     };
     for flow in flows {
-        let (state, now) = (flow.state.borrow(), flow.host.wall_clock().0);
+        let state = flow.state.borrow();
+        let now = flow.host.wall_clock().0;
         let labels = format!(
             "source={},target={}",
             quoted(&flow.config.source.alias),

@@ -170,8 +170,8 @@ impl fmt::Display for Mark {
         let stage = STAGES.iter().find(|(stage, _)| Some(*stage) == self.stage);
         write!(f, "{}{}", self.origin, stage.map_or("", |it| it.1))?;
         let offsets = self.offsets.iter().map(|(at, next)| (*at, (next - at).max(0))).collect();
-        let (mut stored, defaults) =
-            (json!(Self { offsets, ..self.clone() }), json!(Self::default()));
+        let mut stored = json!(Self { offsets, ..self.clone() });
+        let defaults = json!(Self::default());
         let fits = stored.to_string().len() < BYTES_MAX;
         let fields = stored.as_object_mut().expect("a mark is an object");
         fields.retain(|key, value| *value != defaults[key] && (fits || key != "offsets"));

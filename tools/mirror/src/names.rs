@@ -146,7 +146,9 @@ impl Patterns {
             list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
         let expression = (!items.is_empty()).then(|| items.join("|"));
         items.sort_unstable();
-        let (text, pattern, entries) = (items.join("|"), Rc::default(), BTreeMap::new());
+        let text = items.join("|");
+        let pattern = Rc::default();
+        let entries = BTreeMap::new();
         Self { text, is_default: true, expression, pattern, entries }
     }
 
@@ -213,7 +215,8 @@ mod tests {
 
     #[test]
     fn names_are_those_of_mirror_maker() {
-        let (default, identity) = (policy(false, "_"), policy(true, "."));
+        let default = policy(false, "_");
+        let identity = policy(true, ".");
         assert_eq!(default.remote("a", "orders"), "a_orders");
         assert_eq!(default.checkpoints("a"), "a_checkpoints_internal");
         assert_eq!(identity.remote("a", "orders"), "orders");
@@ -231,7 +234,8 @@ mod tests {
 
     #[test]
     fn a_name_tells_where_a_topic_has_been() {
-        let (default, identity) = (policy(false, "."), policy(true, "."));
+        let default = policy(false, ".");
+        let identity = policy(true, ".");
         assert!(default.has_passed("a", "b.a.orders") && !default.has_passed("a", "b.a"));
         assert!(identity.has_passed("a", "a.heartbeats") && !identity.has_passed("a", "a.orders"));
     }

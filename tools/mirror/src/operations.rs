@@ -61,7 +61,8 @@ impl Surveyed {
         &self,
         source: &mut Cluster<impl Network>,
     ) -> Result<(), Error> {
-        let (name, indices) = (&self.source.name, self.source.led(&self.source.indices()));
+        let name = &self.source.name;
+        let indices = self.source.led(&self.source.indices());
         for (index, start, end) in ranges(source, name, &indices).await? {
             if let Some(at) = self.fork_of(index, (start, end)) {
                 return Err(Error::Invalid(self.difference(index, at)));
@@ -77,7 +78,8 @@ impl Surveyed {
 
     /// The message for [`PartitionStatus::differs_from`].
     pub fn difference(&self, index: i32, from: i64) -> String {
-        let (source, copy) = (&self.source.name, &self.name);
+        let source = &self.source.name;
+        let copy = &self.name;
         if self.step == Step::Promoted {
             format!(
                 "{source}-{index} has records from offset {from} on that the promoted topic lacks. If this is a drill, end it by deleting the promoted topic. If that topic is in use, stop the source's producers: `flowstone mirror return` then saves these records"
@@ -136,7 +138,9 @@ impl<N: Network + Clone> Flow<N> {
         if !is_promoted {
             return Ok(None);
         }
-        let (name, copy, alias) = (&topic.source.name, &topic.name, &self.config.target.alias);
+        let name = &topic.source.name;
+        let copy = &topic.name;
+        let alias = &self.config.target.alias;
         let can_be_read_only = topic.source_configs.effective.contains_key(MirrorState::KEY);
         let why = match topic.check_source_is_quiet(source).await {
             Err(Error::Invalid(_)) => "has records that it lacks",
@@ -169,7 +173,8 @@ impl<N: Network + Clone> Flow<N> {
         is_wanted: impl Fn(&String) -> bool,
     ) -> Result<Vec<(String, MirrorState, Mark)>, Error> {
         target.refresh(None).await?;
-        let (mut names, mut all) = (self.selected_in(target), Vec::new());
+        let mut names = self.selected_in(target);
+        let mut all = Vec::new();
         names.retain(|name| original_of_fork(name).is_none() && is_wanted(name));
         for (name, configs) in configs_of(target, names, Some(Mark::KEYS)).await? {
             let (state, mark) = Mark::of(&configs.unwrap_or_default().own);
@@ -198,7 +203,8 @@ impl<N: Network + Clone> Flow<N> {
         let progress = self.stored_progress(target).await?;
         let mut all = Vec::new();
         for topic in topics {
-            let (name, indices) = (&topic.source.name, topic.source.indices());
+            let name = &topic.source.name;
+            let indices = topic.source.indices();
             let target_ends = match (&topic.target, self.config.mode) {
                 (Some(copy), Mode::Exact) => {
                     target.offsets(&copy.name, &copy.indices(), LATEST).await?
@@ -238,7 +244,8 @@ impl<N: Network + Clone> Flow<N> {
         let all: Vec<_> =
             all.flat_map(|(topic, all)| all.iter_mut().map(move |it| (topic, it))).collect();
         let shares = divided(&all).map(|share| async move {
-            let ((mut source, mut target), mut found) = (self.clients(), Vec::new());
+            let (mut source, mut target) = self.clients();
+            let mut found = Vec::new();
             for (topic, it) in share {
                 let mut pair = topic.pair(&mut source, &mut target, it.index);
                 let end = it.end.min(it.copied.unwrap_or(0));
@@ -255,7 +262,8 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Those of these mirror topics whose sources are deleted, each with the name that its source had.
     pub async fn without_source(&self, names: &[String]) -> Result<Vec<(String, String)>, Error> {
-        let (mut source, mut deleted) = (self.clients().0, Vec::new());
+        let mut source = self.clients().0;
+        let mut deleted = Vec::new();
         source.refresh(None).await?;
         for name in names {
             let original = self.name_in_source(name);
@@ -361,10 +369,12 @@ impl<N: Network + Clone> Flow<N> {
         is_chosen: impl Fn(&String) -> bool,
         are_named: bool,
     ) -> Result<Vec<String>, Error> {
-        let (config, alias) = (&self.config, &self.config.source.label);
+        let config = &self.config;
+        let alias = &self.config.source.label;
         target.refresh(None).await?;
         let names = self.selected_in(target);
-        let (mut topics, mut sources) = (Vec::new(), BTreeSet::new());
+        let mut topics = Vec::new();
+        let mut sources = BTreeSet::new();
         let mut all = configs_of(target, names.clone(), Some(Mark::KEYS)).await?;
         for (fork, original) in names.iter().filter_map(|it| Some((it, original_of_fork(it)?))) {
             let state = |configs: &Result<TopicConfigs, Error>| {

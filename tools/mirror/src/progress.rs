@@ -94,7 +94,8 @@ impl ProgressReader {
     ) -> Result<Changes, Error> {
         let topic = &config.offsets_topic;
         let mut fetcher = Fetcher::new(topic.clone(), self.0.clone(), isolation);
-        let (mut changes, mut moved) = (Changes::new(), target.network().now());
+        let mut changes = Changes::new();
+        let mut moved = target.network().now();
         loop {
             fetcher.positions.retain(|index, next| ends.get(index).is_some_and(|end| *next < *end));
             if fetcher.positions.is_empty() {

@@ -91,8 +91,10 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
 
     /// Waits until the topics have all partitions and records of their sources, and compares their last batches.
     pub async fn catch_up(&mut self, deadline: Instant) -> Result<(), Error> {
-        let (flow, mut has_told) = (self.flow, false);
-        let ((mut source, mut target), mut first_ends) = (flow.clients(), BTreeMap::new());
+        let flow = self.flow;
+        let mut has_told = false;
+        let (mut source, mut target) = flow.clients();
+        let mut first_ends = BTreeMap::new();
         loop {
             let others = self.survey().await?;
             if let Some(name) =
@@ -185,7 +187,8 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         let (mut source, mut target) = self.flow.clients();
         target.refresh(Some(&[])).await?;
         for topic in &self.topics {
-            let (name, (state, mark)) = (&topic.source.name, Mark::of(&topic.source_configs.own));
+            let name = &topic.source.name;
+            let (state, mark) = Mark::of(&topic.source_configs.own);
             let is_due = state.is_writable() || mark.stage == Some(Stage::Fenced);
             let Some(copy) = topic.target.as_ref().filter(|_| is_due) else { continue };
             let stays_writable = |why: &str| {
@@ -274,7 +277,8 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
 
     /// Copies the groups, the configs and the ACLs once more. Names the groups and the configs that stay different.
     pub async fn hand_over(&self) -> Result<(), Error> {
-        let (flow, mut clients) = (self.flow, self.flow.clients());
+        let flow = self.flow;
+        let mut clients = self.flow.clients();
         let mut compared = Vec::new();
         if !self.is_compared {
             compared = flow.status(&mut clients.0, &mut clients.1, &self.topics).await?;
@@ -299,7 +303,8 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
 
     /// Names what [`Self::hand_over`] would change, and what would stay different.
     pub async fn rehearse(&self) -> Result<(), Error> {
-        let (flow, mut clients) = (self.flow, self.flow.clients());
+        let flow = self.flow;
+        let mut clients = self.flow.clients();
         flow.hand_over_groups(&self.topics, &[], true, self.note).await?;
         for topic in &self.topics {
             let decision = flow.plan_configs(&mut clients.1, topic, false).await?;
@@ -334,7 +339,8 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
         name: &str,
         acls: Option<&ClusterAcls>,
     ) -> Result<BTreeMap<i32, i64>, Error> {
-        let (flow, topic) = (self.flow, self.topics.iter().find(|it| it.name == name));
+        let flow = self.flow;
+        let topic = self.topics.iter().find(|it| it.name == name);
         let configs = Box::pin(self.whole_topic(target, name)).await?;
         let (state, mut mark) = Mark::of(&configs);
         if state.is_writable() {
@@ -472,7 +478,8 @@ pub(crate) async fn close(
     topic: &str,
     mark: &Mark,
 ) -> Result<BTreeMap<i32, i64>, Error> {
-    let (mark, mut ends) = (mark.to_string(), BTreeMap::new());
+    let mark = mark.to_string();
+    let mut ends = BTreeMap::new();
     cluster.mark_mirror(topic, &mark).await?;
     cluster.forget(topic);
     for index in cluster.topic_soon(topic).await?.indices() {

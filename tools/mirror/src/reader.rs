@@ -54,8 +54,10 @@ impl<'a, N: Network> Reader<'a, N> {
     /// It reads all batches from this offset on.
     pub fn seek(&mut self, offset: i64) -> &mut Self {
         self.isolation = IsolationLevel::ReadUncommitted;
-        (self.offset, self.end, self.fetch_bytes, self.fetched) =
-            (offset, i64::MAX, 1, Bytes::new());
+        self.offset = offset;
+        self.end = i64::MAX;
+        self.fetch_bytes = 1;
+        self.fetched = Bytes::new();
         self
     }
 
@@ -128,7 +130,8 @@ impl<'a, N: Network> Reader<'a, N> {
 
     /// The error for the batch that was read last.
     pub fn damaged(&self, cause: &BatchError) -> Error {
-        let (topic, cause) = (self.topic.to_owned(), cause.to_string());
+        let topic = self.topic.to_owned();
+        let cause = cause.to_string();
         Error::Damaged { topic, partition: self.index, offset: self.offset - 1, cause }
     }
 

@@ -26,7 +26,8 @@ pub struct Progress {
 impl Progress {
     /// Its key. Connect finds a key by its bytes, so the order of the fields is Java's.
     pub fn key(alias: &str, topic: &str, partition: i32) -> Vec<u8> {
-        let (alias, topic) = (json!(alias), json!(topic));
+        let alias = json!(alias);
+        let topic = json!(topic);
         format!(r#"["{CONNECTOR}",{{"cluster":{alias},"partition":{partition},"topic":{topic}}}]"#)
             .into()
     }

@@ -70,7 +70,8 @@ impl<N: Network + Clone> Flow<N> {
             Ok(_) => return vec![format!("stops are not known while the group {name} rebalances")],
             Err(error) => return vec![format!("stops are not known: {error}")],
         };
-        let (mut stops, mut unlisted) = (BTreeMap::new(), 0_u64);
+        let mut stops = BTreeMap::new();
+        let mut unlisted = 0_u64;
         for report in reports(&group) {
             stops.extend(stops_of(&report));
             unlisted = unlisted.saturating_add(report["unlisted"].as_u64().unwrap_or(0));
@@ -113,7 +114,8 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     async fn own_group(&self) -> Result<DescribedGroup, Error> {
-        let (mut target, name) = (self.clients().1, &self.config.group);
+        let mut target = self.clients().1;
+        let name = &self.config.group;
         let deadline = self.now().after(STABLE_WITHIN);
         loop {
             let coordinator = target.coordinator(name).await?;
@@ -127,7 +129,8 @@ impl<N: Network + Clone> Flow<N> {
 
     /// The groups of the mirrors that write to the source.
     async fn groups_in_source(&self) -> Result<Vec<DescribedGroup>, Error> {
-        let (mut source, mut groups) = (self.clients().0, Vec::new());
+        let mut source = self.clients().0;
+        let mut groups = Vec::new();
         source.refresh(Some(&[])).await?;
         for broker in source.brokers.keys().copied().collect::<Vec<_>>() {
             let listed = source.groups_of(broker).await?;
@@ -176,7 +179,9 @@ fn reports(group: &DescribedGroup) -> impl Iterator<Item = Value> {
 
 /// The stops that fit into a report, and the number of the others.
 fn listed(stops: impl Iterator<Item = (Name, String)>) -> (Vec<Value>, u64) {
-    let (mut all, mut unlisted, mut bytes) = (Vec::new(), 0, 0);
+    let mut all = Vec::new();
+    let mut unlisted = 0;
+    let mut bytes = 0;
     for ((topic, index), mut why) in stops {
         bytes += STOP_BYTES + topic.len();
         if bytes + why.len() > STOPS_BYTES_MAX / 2 {

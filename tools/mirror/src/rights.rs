@@ -65,7 +65,8 @@ impl<N: Network + Clone> Flow<N> {
     /// A message for the flow's group, and for its first transactional id, if the mirror may not even describe them.
     /// Any broker answers that, also one that is not their coordinator.
     pub async fn missing_rights(&self, target: &mut Cluster<N>) -> Result<Vec<String>, Error> {
-        let (mut missing, group) = (Vec::new(), &self.config.group);
+        let mut missing = Vec::new();
+        let group = &self.config.group;
         let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(string(group))]);
         let groups = target.call_any(|_| request).await?.groups;
         if groups.iter().any(|it| it.error_code == ErrorCode::GroupAuthorizationFailed as i16) {

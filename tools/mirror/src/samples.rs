@@ -23,11 +23,13 @@ pub async fn sample(
     {
         let mut reader = Reader::new(source, &topic.name, index);
         for from in [next, end - NEWEST_OFFSETS] {
-            let (reader, mut bytes) = (reader.seek(from.max(next)), 0);
+            let reader = reader.seek(from.max(next));
+            let mut bytes = 0;
             while bytes < READ_BYTES
                 && let Some((header, batch)) = reader.next().await?
             {
-                (next, bytes) = (end_of(&header), bytes + batch.len());
+                next = end_of(&header);
+                bytes += batch.len();
                 all.extend((!header.attributes.is_control()).then_some(batch));
             }
         }

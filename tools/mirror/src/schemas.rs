@@ -45,7 +45,8 @@ impl<N: Network + Clone> Flow<N> {
         if !source.topics().contains_key(SCHEMAS) || self.config.topics.excludes(SCHEMAS) {
             return Ok(Placement::default());
         }
-        let (config, alias) = (&self.config, &self.config.target.alias);
+        let config = &self.config;
+        let alias = &self.config.target.alias;
         let [renamed, renamed_back] =
             [&config.source, &config.target].map(|it| config.policy.remote(&it.label, SCHEMAS));
         let is_selected = config.topics.selects(SCHEMAS);
@@ -106,8 +107,8 @@ impl<N: Network + Clone> Flow<N> {
             listed => listed.map(|()| true)?,
         };
         let theirs = if exists { own_configs(target).await? } else { Configs::new() };
-        let ((state, of_source), (_, of_target)) =
-            (Mark::of(&own_configs(source).await?), Mark::of(&theirs));
+        let (state, of_source) = Mark::of(&own_configs(source).await?);
+        let (_, of_target) = Mark::of(&theirs);
         let names = |mark: &Mark, cluster: &Cluster<N>| {
             mark.cluster().is_some() && mark.cluster() == cluster.id.as_deref()
         };

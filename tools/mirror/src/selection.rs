@@ -45,14 +45,16 @@ impl<N: Network + Clone> Flow<N> {
     /// What the last survey has left out. The source's metadata omits the topics that the mirror may not describe, so
     /// the source is asked for each missing name.
     pub async fn left_out(&self, source: &mut Cluster<N>) -> Result<Vec<LeftOut>, Error> {
-        let (mut all, alias) = (self.left_out.borrow().clone(), &self.config.source.alias);
+        let mut all = self.left_out.borrow().clone();
+        let alias = &self.config.source.alias;
         for it in all.iter_mut().filter(|it| is_name(&it.name)) {
             if source.topics().contains_key(&it.name) || self.name_in_target(&it.name).is_none() {
                 continue;
             }
             match source.refresh(Some(std::slice::from_ref(&it.name))).await {
                 Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {
-                    (it.state, it.is_fault) = (Some("hidden"), true);
+                    it.state = Some("hidden");
+                    it.is_fault = true;
                     it.why = format!(
                         "the mirror lacks Read on the topic {} in {alias}. Add an ACL, or remove the name from topics",
                         it.name
@@ -72,7 +74,8 @@ impl<N: Network + Clone> Flow<N> {
         surveyed: &[Surveyed],
         of_schemas: Option<LeftOut>,
     ) {
-        let (config, filter) = (&self.config, &self.config.topics);
+        let config = &self.config;
+        let filter = &self.config.topics;
         let surveyed: BTreeSet<&String> = surveyed.iter().map(|it| &it.source.name).collect();
         let others = source.keys().filter(|name| !surveyed.contains(name));
         let mut all: Vec<_> = others.filter_map(|name| config.passed_over(name, target)).collect();
@@ -97,7 +100,9 @@ impl FlowConfig {
 
     /// Why a topic of the source is not copied, if the operator may expect its copy.
     fn passed_over(&self, name: &str, target: &Topics) -> Option<LeftOut> {
-        let (policy, filter, alias) = (&self.policy, &self.topics, &self.target.alias);
+        let policy = &self.policy;
+        let filter = &self.topics;
+        let alias = &self.target.alias;
         let is_named = self.names(name);
         let (state, is_fault, why) = if policy.is_internal(name) {
             let why = "it is internal to Kafka or to the mirror. Remove it from topics";

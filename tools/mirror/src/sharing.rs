@@ -104,11 +104,12 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Processes that differ would each copy a share in their own way. The coordinator refuses a second protocol.
     fn protocol(&self, source_id: &str) -> StrBytes {
-        let (config, Filter { include, exclude }) = (&self.config, &self.config.topics);
+        let config = &self.config;
+        let Filter { include, exclude } = &self.config.topics;
         let mode =
             format!("{:?} {} {}", config.mode, config.isolation as i8, config.copies_heartbeats);
-        let (names, rules) =
-            (config.policy.remote(&config.source.label, ""), self.host.digest_of_rules());
+        let names = config.policy.remote(&config.source.label, "");
+        let rules = self.host.digest_of_rules();
         let all =
             [source_id, &mode, &include.text, &exclude.text, &names, &config.offsets_topic, &rules];
         string(format!("shares-{}", hex(&sha256(all.join("\n").as_bytes())[..8])))
@@ -121,9 +122,12 @@ impl<N: Network + Clone> Flow<N> {
         member: &RefCell<Member>,
         source_id: &str,
     ) -> Result<(), Error> {
-        let (protocol, report) = (self.protocol(source_id), self.report(source_id));
-        let (name, what) = (&self.config.group, || format!("group {}", self.config.group));
-        let (coordinator, group) = (target.coordinator(name).await?, GroupId(string(name)));
+        let protocol = self.protocol(source_id);
+        let report = self.report(source_id);
+        let name = &self.config.group;
+        let what = || format!("group {}", self.config.group);
+        let coordinator = target.coordinator(name).await?;
+        let group = GroupId(string(name));
         let offered = JoinGroupRequestProtocol::default()
             .with_name(protocol.clone())
             .with_metadata(report.clone());
@@ -159,7 +163,8 @@ impl<N: Network + Clone> Flow<N> {
                 .with_protocol_name(Some(protocol.clone())),
             _ => request,
         });
-        let (sent, synced) = (self.now(), synced.await?);
+        let sent = self.now();
+        let synced = synced.await?;
         check(what, synced.error_code, None)?;
         let share = Share::of_assignment(&synced.assignment)
             .ok_or_else(|| Error::Invalid(format!("{}: the assignment is not valid", what())))?;

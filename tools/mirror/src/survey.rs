@@ -178,7 +178,8 @@ impl Surveyed {
 
     /// Whether a field rule of either direction may have changed records between the two topics.
     pub(crate) const fn is_protected(&self) -> bool {
-        let (source, target) = (&self.source_mark, &self.target_mark);
+        let source = &self.source_mark;
+        let target = &self.target_mark;
         self.rule.is_some() || !target.rule.is_empty() || source.is_protected || target.is_protected
     }
 
@@ -254,10 +255,11 @@ impl<N: Network + Clone> Flow<N> {
         let config = &self.config;
         target.refresh(None).await?;
         source.refresh(None).await?;
-        let (source_id, target_id) =
-            (source.id.clone().unwrap_or_default(), target.id.clone().unwrap_or_default());
+        let source_id = source.id.clone().unwrap_or_default();
+        let target_id = target.id.clone().unwrap_or_default();
         if source_id == target_id && !source_id.is_empty() {
-            let (source, target) = (&config.source.alias, &config.target.alias);
+            let source = &config.source.alias;
+            let target = &config.target.alias;
             return Err(Error::Invalid(format!(
                 "{source} and {target} have the same cluster id, {source_id}. Check their bootstrap.servers"
             )));
@@ -278,15 +280,16 @@ impl<N: Network + Clone> Flow<N> {
         let names = selected.iter().map(|(_, (name, _))| name);
         let names = names.filter(|name| target.topics().contains_key(*name)).cloned().collect();
         let target_configs = configs_of(target, names, None).await?;
-        let (mut all, mut awaited) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut awaited = Vec::new();
         for (topic, (name, only_returns)) in &selected {
             let found = [source_configs.get(&topic.name), target_configs.get(name)];
             let failure =
                 found.iter().flatten().find_map(|configs| configs.as_ref().err()).cloned();
             let [source_configs, target_configs] =
                 found.map(|it| it.and_then(|it| it.clone().ok()).unwrap_or_default());
-            let ((state, source_mark), (_, target_mark)) =
-                (Mark::of(&source_configs.own), Mark::of(&target_configs.own));
+            let (state, source_mark) = Mark::of(&source_configs.own);
+            let (_, target_mark) = Mark::of(&target_configs.own);
             let is_of_target = source_mark.cluster() == Some(&target_id);
             // A site that was rebuilt has another cluster id.
             let names_target = source_mark.alias == config.target.alias
@@ -371,7 +374,8 @@ impl<N: Network + Clone> Flow<N> {
 
     /// The name of a selected topic in the target, and whether it is selected only if it was promoted from there.
     pub(crate) fn name_in_target(&self, topic: &str) -> Option<(String, bool)> {
-        let (config, policy) = (&self.config, &self.config.policy);
+        let config = &self.config;
+        let policy = &self.config.policy;
         if policy.is_internal(topic) {
             return None;
         }
@@ -396,7 +400,8 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     fn step(&self, topic: &Surveyed, has_fork_topic: bool, is_source_fenced: bool) -> Step {
-        let (source, target) = (&*self.config.source.alias, &*self.config.target.alias);
+        let source = &*self.config.source.alias;
+        let target = &*self.config.target.alias;
         let doubts = &self.config.doubtful_exclusions;
         if let Some((entry, _)) =
             doubts.iter().find(|it| it.1.matches(&topic.source.name) != Some(false))
@@ -418,8 +423,9 @@ impl<N: Network + Clone> Flow<N> {
         if topic.target.is_none() {
             return Step::Create;
         }
-        let (name, state, mark) =
-            (&topic.name, state_of(&topic.target_configs.own).0, &topic.target_mark);
+        let name = &topic.name;
+        let state = state_of(&topic.target_configs.own).0;
+        let mark = &topic.target_mark;
         let has_mirror_topics = topic.target_configs.effective.contains_key(MirrorState::KEY);
         let returns = topic.returns && topic.source_mark.promotion >= mark.promotion;
         let is_fenced = mark.stage == Some(Stage::Fenced);

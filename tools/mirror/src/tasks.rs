@@ -14,7 +14,8 @@ pub async fn join_all<T>(
     at_once: usize,
 ) -> Vec<T> {
     let mut waiting = futures.into_iter().enumerate();
-    let (mut running, mut results) = (VecDeque::new(), Vec::new());
+    let mut running = VecDeque::new();
+    let mut results = Vec::new();
     poll_fn(|context| {
         let mut at = 0;
         loop {
@@ -89,7 +90,8 @@ impl<'a> Tasks<'a> {
     pub async fn run<T>(&self) -> T {
         poll_fn(|context| {
             self.added.0.set(Some(context.waker().clone()));
-            let (mut futures, mut at) = (self.futures.borrow_mut(), 0);
+            let mut futures = self.futures.borrow_mut();
+            let mut at = 0;
             while at < futures.len().min(self.at_once) {
                 if futures[at].as_mut().poll(context).is_ready() {
                     futures.remove(at);

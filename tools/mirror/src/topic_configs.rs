@@ -102,7 +102,8 @@ pub fn decide(
     wanted.retain(|key, _| !follows(key));
     wanted.extend(fitted.configs);
     for key in RETENTIONS.into_iter().chain([CLEANUP_POLICY]).filter(|_| !following.may_shorten) {
-        let (own, new) = (target.own.get(key), wanted.get(key));
+        let own = target.own.get(key);
+        let new = wanted.get(key);
         if new != own && !keeps_all(key, new, target.effective.get(key)) {
             wanted.remove(key);
             wanted.extend(own.map(|it| (key.to_owned(), it.clone())));
@@ -235,11 +236,11 @@ mod tests {
 
     #[test]
     fn a_copy_gets_the_values_that_keep_the_same_records() {
-        let (kept, append) =
-            ("retention.ms=-1 cleanup.policy=compact", "message.timestamp.type=LogAppendTime");
+        let kept = "retention.ms=-1 cleanup.policy=compact";
+        let append = "message.timestamp.type=LogAppendTime";
         let inherited = &*format!("|{kept}");
-        let (validates, can_validate) =
-            ("confluent.value.schema.validation=true", "|confluent.value.schema.validation=false");
+        let validates = "confluent.value.schema.validation=true";
+        let can_validate = "|confluent.value.schema.validation=false";
         for (keys, source, target, set, differences) in [
             ("mode=exact", inherited, "", kept, 0),
             ("mode=exact", inherited, kept, "", 0),
@@ -336,7 +337,8 @@ mod tests {
 
     #[test]
     fn a_validation_flows_back_only_if_it_was_changed() {
-        let (whole, key) = ("flowstone.value.validation=refuse", "flowstone.value.validation");
+        let whole = "flowstone.value.validation=refuse";
+        let key = "flowstone.value.validation";
         for (promoted, source, target, set, delete) in [
             ("", "", whole, "", ""),
             (whole, whole, "", "", ""),
@@ -357,7 +359,8 @@ mod tests {
 
     #[test]
     fn a_mirror_topic_has_the_owner_of_a_source_that_knows_owners() {
-        let (owned, unowned) = ("flowstone.registry.owner=true", "|flowstone.registry.owner=false");
+        let owned = "flowstone.registry.owner=true";
+        let unowned = "|flowstone.registry.owner=false";
         for (keys, source, target, set, delete) in [
             ("mode=exact", owned, unowned, owned, ""),
             ("mode=exact", unowned, owned, "", REGISTRY_OWNER),

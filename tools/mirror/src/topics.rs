@@ -129,9 +129,11 @@ impl<N: Network + Clone> Flow<N> {
         (source, target): &mut Clients<N>,
         topic: &Surveyed,
     ) -> Result<(), Error> {
-        let (name, partitions) = (&topic.name, topic.source.partitions.len());
-        let (promoted, from, to) =
-            (&topic.source.name, &self.config.source.alias, &self.config.target.alias);
+        let name = &topic.name;
+        let partitions = topic.source.partitions.len();
+        let promoted = &topic.source.name;
+        let from = &self.config.source.alias;
+        let to = &self.config.target.alias;
         match &topic.step {
             Step::Create if topic.revives() => Err(Error::Invalid(format!(
                 "{to} no longer has {name}. `flowstone mirror return` creates it again. If it was deleted on purpose, delete {promoted} in {from} too"
@@ -177,7 +179,8 @@ impl<N: Network + Clone> Flow<N> {
         topic: &Surveyed,
         may_shorten: bool,
     ) -> Result<Decision, Error> {
-        let (source, mut configs) = (&topic.source_configs, topic.target_configs.clone());
+        let source = &topic.source_configs;
+        let mut configs = topic.target_configs.clone();
         let now = [&source.own, &topic.target_configs.own];
         let following = if topic.is_unrelated() {
             Following::ALL
@@ -253,7 +256,8 @@ impl<N: Network + Clone> Flow<N> {
         target: &mut Cluster<N>,
         topic: &Surveyed,
     ) -> Result<(NewTopic, Decision), Error> {
-        let (mut configs, mut replicas) = (Configs::new(), 2);
+        let mut configs = Configs::new();
+        let mut replicas = 2;
         if self.config.mode == Mode::Exact {
             configs = marking(&topic.mark_of_copy(&self.config.source.alias).to_string());
             replicas = topic.source.partitions[0].replicas.len().max(replicas);
@@ -284,7 +288,8 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Replaces the topics and the partitions of the state. A partition that stays keeps its position.
     fn assign(&self, state: &mut State, topics: &[Rc<Surveyed>], clusters: [&Cluster<N>; 2]) {
-        let (before, mut old) = (take(&mut state.topics), take(&mut state.partitions));
+        let before = take(&mut state.topics);
+        let mut old = take(&mut state.partitions);
         state.lanes.clear();
         for topic in topics.iter().filter(|it| it.step == Step::Copy) {
             let name = &topic.source.name;
@@ -300,8 +305,8 @@ impl<N: Network + Clone> Flow<N> {
                     let now_ms = self.host.wall_clock().0;
                     Rc::new(RefCell::new(Partition::new(Rc::clone(topic), source.index, now_ms)))
                 });
-                let (mut partition, leaders) =
-                    (shared.borrow_mut(), (source.leader, target.leader));
+                let mut partition = shared.borrow_mut();
+                let leaders = (source.leader, target.leader);
                 partition.topic = Rc::clone(topic);
                 if std::mem::replace(&mut partition.leaders, leaders) != leaders {
                     partition.pause(self.now(), Duration::ZERO);

@@ -91,12 +91,14 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     pub(crate) async fn commit_transactions(&self) {
-        let (mut target, mut reader) = (self.clients().1, ProgressReader::default());
+        let mut target = self.clients().1;
+        let mut reader = ProgressReader::default();
         loop {
             let Err(error) = self.run_session(&mut target, &mut reader).await;
             self.warn(error);
             self.change(|state| {
-                (state.transaction.producer, state.transaction.must_abort) = (None, true);
+                state.transaction.producer = None;
+                state.transaction.must_abort = true;
                 state.transaction.version += 1;
             });
             self.until(|state| state.writes == 0).await;
@@ -109,7 +111,8 @@ impl<N: Network + Clone> Flow<N> {
         target: &mut Cluster<N>,
         reader: &mut ProgressReader,
     ) -> Result<Infallible, Error> {
-        let (config, count) = (&self.config, self.own_share().count);
+        let config = &self.config;
+        let count = self.own_share().count;
         let offsets = internal_topic(
             target,
             &config.offsets_topic,
@@ -135,7 +138,8 @@ impl<N: Network + Clone> Flow<N> {
             }
             let transaction = &mut state.transaction;
             transaction.progress.extend(changes);
-            (transaction.producer, transaction.must_abort) = (Some(producer), false);
+            transaction.producer = Some(producer);
+            transaction.must_abort = false;
             transaction.wanted.clear();
             reopen(state);
         });
@@ -163,7 +167,8 @@ impl<N: Network + Clone> Flow<N> {
 fn reopen(state: &mut State) {
     let transaction = &mut state.transaction;
     transaction.added.clear();
-    (transaction.has_work, transaction.is_ending) = (false, false);
+    transaction.has_work = false;
+    transaction.is_ending = false;
     transaction.version += 1;
 }
 
@@ -215,7 +220,8 @@ impl<N: Network + Clone> Session<'_, N> {
             .with_v3_and_below_producer_id(messages::ProducerId(self.producer.0.0))
             .with_v3_and_below_producer_epoch(self.producer.1)
             .with_v3_and_below_topics(topics);
-        let (flow, coordinator) = (self.flow, self.coordinator);
+        let flow = self.flow;
+        let coordinator = self.coordinator;
         while_concurrent(self.target, async |target| {
             let connection = target.node(coordinator).await?;
             let version = connection.version_in::<AddPartitionsToTxnRequest>(0..=3)?;
@@ -293,7 +299,8 @@ impl<N: Network + Clone> Session<'_, N> {
     }
 
     async fn write_progress(&mut self, all: &[(Shared, Progress)]) -> Result<(), Error> {
-        let (config, now) = (&self.flow.config, self.flow.host.wall_clock());
+        let config = &self.flow.config;
+        let now = self.flow.host.wall_clock();
         let topic = &config.offsets_topic;
         for some in all.chunks(RECORDS_AT_ONCE) {
             let mut batches: BTreeMap<i32, BatchBuilder> = BTreeMap::new();
@@ -308,7 +315,8 @@ impl<N: Network + Clone> Session<'_, N> {
             self.add(indices.iter().map(|index| (topic.clone(), *index)).collect()).await?;
             let mut written = BTreeMap::new();
             for (leader, indices) in self.target.topic(topic).await?.by_leader(&indices)? {
-                let (mut all, mut counts) = (Vec::new(), Vec::new());
+                let mut all = Vec::new();
+                let mut counts = Vec::new();
                 for index in indices {
                     let batch = batches.remove(&index).expect("each partition has one leader");
                     let sequence = self.sequences.entry(index).or_default();
@@ -326,8 +334,8 @@ impl<N: Network + Clone> Session<'_, N> {
                     written.insert(index, base.map(|base| base..base + count)?);
                 }
             }
-            let (share, others) =
-                (self.flow.own_share(), self.checked.before(self.target, config, &written).await?);
+            let share = self.flow.own_share();
+            let others = self.checked.before(self.target, config, &written).await?;
             if let Some((name, index)) = others.keys().find(|(name, index)| share.has(name, *index))
             {
                 return Err(Error::Invalid(format!(

@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn a_long_history_is_never_ahead_and_repeats_a_small_part_of_the_lag() {
-        let (mut translation, runs) = (Translation::default(), 5_000);
+        let mut translation = Translation::default();
+        let runs = 5_000;
         for run in 0..runs {
             translation.push(Run { source: run * 10, target: run * 11, count: 10 });
         }

@@ -31,7 +31,8 @@ impl Unstable {
         topic: &str,
         from: i64,
     ) -> Result<Self, Error> {
-        let (mut unstable, mut end) = (Self { from, ..Self::default() }, from);
+        let mut unstable = Self { from, ..Self::default() };
+        let mut end = from;
         copy.seek(from);
         while let Some(batch) = copy.next().await? {
             unstable.begin(&batch.0);
@@ -53,7 +54,8 @@ impl Unstable {
     }
 
     pub fn is_visible(&self, header: &BatchHeader) -> bool {
-        let (producer, offset) = (header.producer_id.0, header.base_offset.0);
+        let producer = header.producer_id.0;
+        let offset = header.base_offset.0;
         let last_hidden = self.hidden.range((producer, 0)..=(producer, offset)).next_back();
         !header.attributes.is_control() && last_hidden.is_none_or(|(_, end)| *end < offset)
     }
@@ -101,7 +103,8 @@ mod tests {
 
     #[test]
     fn only_the_records_of_committed_transactions_are_visible() {
-        let (one, two) = ((1, None), (2, None));
+        let one = (1, None);
+        let two = (2, None);
         let log = [one, two, two, (2, Some(Abort)), two, one, (2, Some(Commit)), two];
         let log: Vec<_> = (0..).zip(log).map(batch).collect();
         let mut unstable = Unstable::default();

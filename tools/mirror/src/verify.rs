@@ -32,8 +32,8 @@ pub async fn verify<N: Network>(
     mut compare: impl FnMut(&Record, Option<&Record>) -> Result<Comparison, Error>,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Verified, Error> {
-    let (ours, theirs) =
-        (range(source, &topic.source.name, index).await?, range(target, &topic.name, index).await?);
+    let ours = range(source, &topic.source.name, index).await?;
+    let theirs = range(target, &topic.name, index).await?;
     let (start, end) = (ours.0.max(theirs.0), ours.1.min(theirs.1));
     let mut sides = [&topic.source.name, &topic.name].map(|name| Side {
         fetcher: Fetcher::new(
@@ -51,7 +51,8 @@ pub async fn verify<N: Network>(
     } else {
         Vec::new()
     };
-    let (mut records, mut dropped) = (0, 0);
+    let mut records = 0;
+    let mut dropped = 0;
     let difference = loop {
         let [original, copy] = &mut sides;
         let offsets = (original.next(source, end).await?, copy.next(target, end).await?);
@@ -151,7 +152,8 @@ impl Side {
             };
             let fetched = cluster.retry(cluster.timeout, poll).await?;
             if let Some(reset) = reset {
-                let (topic, offset) = (&self.fetcher.topic, reset.from);
+                let topic = &self.fetcher.topic;
+                let offset = reset.from;
                 return Err(Error::Invalid(format!(
                     "offset {offset} of {topic} {} during the comparison. Try again",
                     reset.why

@@ -70,7 +70,8 @@ impl Rule {
         if header.attributes.is_control() || header.count == 0 {
             return Ok(batch.clone());
         }
-        let (mut rewriter, mut fields) = (Rewriter::new(&header)?, Fields::new(topic, keys));
+        let mut rewriter = Rewriter::new(&header)?;
+        let mut fields = Fields::new(topic, keys);
         for record in records(batch, &Limits::default())? {
             let record = record?;
             let key = match self.key_of(&record, schemas, &mut fields) {
@@ -144,7 +145,8 @@ impl Rule {
             return Ok(Protected { batch: batch.clone(), dropped: 0 });
         }
         let mut rewriter = Rewriter::new(&header).map_err(|why| refuse(why.into()))?;
-        let (mut dropped, mut needed) = (0, BTreeSet::new());
+        let mut dropped = 0;
+        let mut needed = BTreeSet::new();
         for record in records(batch, &Limits::default()).map_err(|why| refuse(why.into()))? {
             let record = record.map_err(|why| refuse(why.into()))?;
             let refuse = |cause| Refusal { offset: record.offset, cause };

@@ -86,7 +86,8 @@ fn json(payload: &[u8], out: &mut JsonText<'_>) -> Result<(), Cause> {
 
 /// Python's serializer writes these numbers without quotes.
 fn quote_non_finite(mut rest: &[u8]) -> Vec<u8> {
-    let (mut json, mut is_in_string) = (Vec::with_capacity(rest.len()), false);
+    let mut json = Vec::with_capacity(rest.len());
+    let mut is_in_string = false;
     while let Some(&first) = rest.first() {
         let words: [&[u8]; 3] = [b"NaN", b"Infinity", b"-Infinity"];
         if let Some(word) = words.into_iter().find(|it| !is_in_string && rest.starts_with(it)) {

@@ -79,7 +79,8 @@ impl<'a> Fields<'a> {
         if self.sealer.is_none() {
             self.sealer = self.keys.sealer();
         }
-        let (sealer, mut sealed) = (self.sealer.as_ref().ok_or(Cause::NoKeys)?, Vec::new());
+        let sealer = self.sealer.as_ref().ok_or(Cause::NoKeys)?;
+        let mut sealed = Vec::new();
         sealer.seal(&self.context(prefix, self.topic), &data, &mut sealed);
         let mut text = format!("{prefix}{}.", sealer.id);
         URL_SAFE_NO_PAD.encode_string(sealed, &mut text);

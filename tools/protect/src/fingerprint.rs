@@ -54,7 +54,8 @@ impl Hashes {
             let names = names.iter().map(|name| name.as_deref().unwrap_or_default());
             hash(&[kind].into_iter().chain(names).collect::<Vec<_>>().join("\0"))
         };
-        let (mut shown, mut hidden) = (BTreeSet::new(), BTreeSet::new());
+        let mut shown = BTreeSet::new();
+        let mut hidden = BTreeSet::new();
         let shows = |path: &&Path| matches!(path.action, Action::Keep | Action::MaskButLastFour);
         for path in &rule.paths {
             let is_kept = path.action == Action::Keep;
@@ -83,7 +84,8 @@ impl Hashes {
         hidden.extend((rule.key == Action::Token).then(|| hash(tokens)));
         if shown.len() + hidden.len() > HASHES_MAX {
             let all: String = shown.into_iter().chain(hidden).collect();
-            (shown, hidden) = ([hash(&all)].into(), BTreeSet::new());
+            shown = [hash(&all)].into();
+            hidden = BTreeSet::new();
         }
         let keys = if rule.needs_keys() { keys.token_id() } else { String::new() };
         Self { keys, shown, hidden }

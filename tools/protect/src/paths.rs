@@ -124,7 +124,8 @@ fn split(text: &str, separator: char) -> Vec<&str> {
 }
 
 fn unescape(name: &str) -> String {
-    let (mut characters, mut plain) = (name.chars(), String::new());
+    let mut characters = name.chars();
+    let mut plain = String::new();
     while let Some(character) = characters.next() {
         plain.extend(if character == '\\' { characters.next() } else { Some(character) });
     }
@@ -169,7 +170,8 @@ impl Node {
 
     /// The tree of a rule. `None` if it is too large.
     pub(crate) fn tree(paths: &[Path]) -> Option<Self> {
-        let (paths, mut nodes_left): (Vec<&Path>, _) = (paths.iter().collect(), NODES_MAX);
+        let paths: Vec<&Path> = paths.iter().collect();
+        let mut nodes_left = NODES_MAX;
         Self::below(&paths, 0, None, &mut nodes_left)
     }
 

@@ -5,7 +5,8 @@ use regex::Regex;
 
 /// The entries of a list. MirrorMaker 2 joins all parts with `|`, so a comma within brackets is a `|` too.
 pub fn entries(list: &str) -> Vec<String> {
-    let (mut all, mut open) = (Vec::<String>::new(), 0_usize);
+    let mut all = Vec::<String>::new();
+    let mut open = 0_usize;
     for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         match all.last_mut().filter(|_| open > 0) {
             Some(last) => last.extend(["|", part]),
@@ -43,7 +44,8 @@ pub fn check_entry(entry: &str) -> Result<(), String> {
 }
 
 fn impossible_part(pattern: &str) -> Option<&str> {
-    let (mut rest, mut previous) = (pattern, "|");
+    let mut rest = pattern;
+    let mut previous = "|";
     while let Some(first) = rest.chars().next() {
         let through = |end: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
         let second = rest.chars().nth(1).unwrap_or(' ');
@@ -107,7 +109,8 @@ impl Entry {
     pub(crate) fn parse_list(list: &str) -> Result<Vec<Self>, String> {
         let entry = |text: String| {
             check_entry(&text)?;
-            let (exactly, in_any_case) = (Matcher::new(&text, "")?, Matcher::new(&text, "(?i)")?);
+            let exactly = Matcher::new(&text, "")?;
+            let in_any_case = Matcher::new(&text, "(?i)")?;
             Ok(Self { text, exactly, in_any_case })
         };
         entries(list).into_iter().map(entry).collect()

@@ -96,7 +96,8 @@ impl Rules {
         let mut rules = Self::default();
         let mut settings: BTreeMap<&str, BTreeMap<&str, &str>> = BTreeMap::new();
         for (key, value) in BTreeMap::from_iter(pairs) {
-            let (value, invalid) = (value.trim(), |why| InvalidRules { key: key.to_owned(), why });
+            let value = value.trim();
+            let invalid = |why| InvalidRules { key: key.to_owned(), why };
             if key != KEY_FILE && !key.starts_with(REGISTRY) {
                 let mut sorted: Vec<&str> = entries(value).collect();
                 sorted.sort_unstable();

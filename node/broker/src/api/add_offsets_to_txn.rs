@@ -41,7 +41,8 @@ async fn add(
     request: &AddOffsetsToTxnRequest,
     Call { broker, permissions, .. }: Call<'_>,
 ) -> Result<(), Refusal> {
-    let (id, group) = (&request.transactional_id, &request.group_id);
+    let id = &request.transactional_id;
+    let group = &request.group_id;
     permissions.check(AclOperation::Write, AclResource::TransactionalId, id)?;
     permissions.check(AclOperation::Read, AclResource::Group, group)?;
     // A producer sends this request before it looks for the group's coordinator.

@@ -35,7 +35,8 @@ impl Respond for AddPartitionsToTxnRequest {
             return response.with_error_code(refusal.code as i16);
         }
         let start = |transaction: AddPartitionsToTxnTransaction| {
-            let (broker, version) = (Rc::clone(broker), client.version);
+            let broker = Rc::clone(broker);
+            let version = client.version;
             let (sender, result) = local::oneshot();
             spawn(async move {
                 let denied = vec![false; transaction.topics.len()];

@@ -56,7 +56,8 @@ async fn alter(
     groups::check_enabled(&broker.view)?;
     permissions.check(AclOperation::Read, AclResource::Group, &request.group_id)?;
     state_calls::prepare(broker).await?;
-    let (mut offsets, mut found) = (BTreeMap::new(), Vec::new());
+    let mut offsets = BTreeMap::new();
+    let mut found = Vec::new();
     for topic in &request.topics {
         let allowed = permissions.check(AclOperation::Read, AclResource::Topic, &topic.topic_name);
         for partition in &topic.partitions {
@@ -73,8 +74,8 @@ async fn alter(
             found.push(id);
         }
     }
-    let (group, reset) =
-        (text(&request.group_id), ShareOperation::BeginReset(offsets.into_iter().collect()));
+    let group = text(&request.group_id);
+    let reset = ShareOperation::BeginReset(offsets.into_iter().collect());
     let ShareAnswer::Initialize(initialize) =
         groups::ask_as(broker, client.as_owner(), &group, reset).await?
     else {
@@ -82,7 +83,8 @@ async fn alter(
     };
     let outcomes = groups::initialize(broker, &group, initialize).await?;
 
-    let (mut found, mut topics) = (found.into_iter(), Vec::new());
+    let mut found = found.into_iter();
+    let mut topics = Vec::new();
     for topic in &request.topics {
         let mut result = TopicResult::default().with_topic_name(topic.topic_name.clone());
         for (partition, id) in topic.partitions.iter().zip(found.by_ref()) {

@@ -19,13 +19,15 @@ impl Respond for ApiVersionsRequest {
         request: Self,
         Call { shard, client, reply_to, .. }: Call<'_>,
     ) -> ApiVersionsResponse {
-        let (node, view) = (&shard.node, &shard.view);
+        let node = &shard.node;
+        let view = &shard.view;
         // `reply_to` has version 0 if the version of the request is unknown.
         let ReplyTo { api, correlation_id, .. } = reply_to;
         let header =
             &RequestHeader { api, version: client.version, correlation_id, client_id: None };
         if !request.client_software_name.is_empty() {
-            let (name, version) = (&request.client_software_name, &request.client_software_version);
+            let name = &request.client_software_name;
+            let version = &request.client_software_version;
             client
                 .software
                 .replace(Some(Box::new(Software { name: kept(name), version: kept(version) })));
@@ -76,7 +78,8 @@ impl Handler for ApiVersionsRequest {
 /// The features that this release supports.
 fn supported() -> Vec<SupportedFeature> {
     let own = |f: &Feature| SupportedFeature { name: f.name, min: f.min, max: f.max };
-    let (lowest, latest) = (MetadataVersion::MIN.0, MetadataVersion::MAX.0);
+    let lowest = MetadataVersion::MIN.0;
+    let latest = MetadataVersion::MAX.0;
     let mut all: Vec<_> = FEATURES.iter().map(own).collect();
     all.push(SupportedFeature { name: KRAFT_VERSION, min: 0, max: 1 });
     all.push(SupportedFeature { name: METADATA_VERSION, min: lowest, max: latest });

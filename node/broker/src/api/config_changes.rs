@@ -57,7 +57,8 @@ pub async fn alter<R: Resource>(
     validate_only: bool,
     call: Call<'_>,
 ) -> Vec<Outcome> {
-    let (broker, sender) = (call.broker, call.client.sender());
+    let broker = call.broker;
+    let sender = call.client.sender();
     let asked = read(resources.iter(), call).await;
     let valid: Vec<_> = asked.iter().flatten().cloned().collect();
     let config = config_for::<R>(broker, &valid).await;
@@ -72,7 +73,8 @@ pub async fn refuse<R: Resource>(
     resources: &[R],
     call: Call<'_>,
 ) -> Option<Vec<Outcome>> {
-    let (shard, sender) = (call.shard, call.client.sender());
+    let shard = call.shard;
+    let sender = call.client.sender();
     if sender == Sender::Broker {
         return None;
     }
@@ -113,7 +115,8 @@ async fn read<R: Resource>(
     resources: impl Iterator<Item = &R>,
     Call { shard, client, permissions, .. }: Call<'_>,
 ) -> Vec<Asked<R>> {
-    let (image, sender) = (shard.view.image(), client.sender());
+    let image = shard.view.image();
+    let sender = client.sender();
     let me = shard.node.id;
     let mut all = Vec::new();
     for resource in resources {

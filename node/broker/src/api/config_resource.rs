@@ -108,7 +108,8 @@ mod tests {
 
     #[test]
     fn all_resources_of_a_refused_request_are_answered() {
-        let (topic, broker) = (ResourceKind::Topic.number(), ResourceKind::Broker.number());
+        let topic = ResourceKind::Topic.number();
+        let broker = ResourceKind::Broker.number();
         let why = Refusal::new(ErrorCode::InvalidRequest, "wrong");
         assert_eq!(refused([topic, broker].into_iter(), vec![Ok(())]), None);
         let all = refused([topic, broker, broker].into_iter(), vec![Ok(()), Err(why.clone())]);

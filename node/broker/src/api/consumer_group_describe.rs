@@ -33,7 +33,8 @@ impl Respond for ConsumerGroupDescribeRequest {
         Call { broker, client, permissions, .. }: Call<'_>,
     ) -> ConsumerGroupDescribeResponse {
         let enabled = check_protocol(&broker.view, "consumer", GROUP_VERSION);
-        let (mut allowed, mut groups) = (Vec::new(), Vec::new());
+        let mut allowed = Vec::new();
+        let mut groups = Vec::new();
         for id in request.group_ids {
             let may = || permissions.check(AclOperation::Describe, AclResource::Group, &id);
             match enabled.clone().and_then(|()| may()) {

@@ -52,7 +52,8 @@ impl Respond for CreateTopicsRequest {
         }
         if let Some((name, field)) = undelete_topic::asked(&request) {
             let asked = (name, field);
-            let (who, validate_only) = ((client, permissions), request.validate_only);
+            let who = (client, permissions);
+            let validate_only = request.validate_only;
             refused.push(match undelete_topic::undelete(broker, who, asked, validate_only).await {
                 Ok(created) => succeeded(name, &created),
                 Err(refusal) => failed(name, &refusal),
@@ -75,7 +76,8 @@ impl Respond for CreateTopicsRequest {
         }
         let topics: Vec<NewTopic> = request.topics.iter().map(new_topic).collect();
         let config = broker.view.config();
-        let (defaults, validate_only) = (topic_defaults(&broker.node), request.validate_only);
+        let defaults = topic_defaults(&broker.node);
+        let validate_only = request.validate_only;
         let rules = (*config).clone();
         let decided =
             decide_within(broker, client, QUOTA_IS_STRICT_SINCE, move |placer, allowance| {
@@ -214,7 +216,8 @@ fn details(topic: &CreatableTopic) -> Vec<String> {
     if let Some(field) = Undelete::of(topic) {
         return vec![format!("undelete={}", field.topic_id)];
     }
-    let (kind, configs) = (ResourceKind::Topic.number(), topic.configs.iter());
+    let kind = ResourceKind::Topic.number();
+    let configs = topic.configs.iter();
     let configs = configs.map(|it| config_changes::shown(kind, &it.name, "=", it.value.as_ref()));
     let restore = RestoreTopic::of(topic);
     let counts = [

@@ -82,7 +82,8 @@ async fn check_owner(
     if *owner == *client.principal {
         return Ok(());
     }
-    let (operation, resource) = (AclOperation::CreateTokens, AclResource::User);
+    let operation = AclOperation::CreateTokens;
+    let resource = AclResource::User;
     permissions.foresee(vec![Question::new(operation, resource, &owner)]).await;
     permissions.check(operation, resource, &owner)
 }
@@ -318,7 +319,8 @@ async fn set_end(
         check_client(&broker.node.config, client, permissions)?;
         let Delegation { key, lifetimes, .. } = enabled(&broker.node.config)?;
         id = broker.call(CONTROLLER_SHARD, |broker| token_with(Rc::clone(broker), key, hmac)).await;
-        let (id, principal) = (id.clone(), client.principal.clone());
+        let id = id.clone();
+        let principal = client.principal.clone();
         let ends = decide(broker, move |image, _| {
             Decision::of(rule(
                 image,
@@ -345,7 +347,8 @@ impl Respond for DescribeDelegationTokenRequest {
         request: Self,
         Call { shard, client, permissions, .. }: Call<'_>,
     ) -> DescribeDelegationTokenResponse {
-        let (config, image) = (&shard.node.config, &shard.view.image());
+        let config = &shard.node.config;
+        let image = &shard.view.image();
         let response = DescribeDelegationTokenResponse::default();
         let key = match check_client(config, client, permissions).and_then(|()| enabled(config)) {
             Ok(delegation) => delegation.key,

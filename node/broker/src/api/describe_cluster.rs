@@ -28,7 +28,8 @@ impl Respond for DescribeClusterRequest {
         request: Self,
         Call { shard, client, permissions, .. }: Call<'_>,
     ) -> DescribeClusterResponse {
-        let (node, image) = (&shard.node, &shard.view.image());
+        let node = &shard.node;
+        let image = &shard.view.image();
         if client.on_controller_listener
             && let Err(refusal) = permissions.check_cluster(AclOperation::Alter)
         {

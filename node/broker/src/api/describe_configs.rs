@@ -40,7 +40,8 @@ impl Handler for DescribeConfigsRequest {
 
     fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
         for resource in &request.resources {
-            let (kind, name) = (resource.resource_type, &resource.resource_name);
+            let kind = resource.resource_type;
+            let name = &resource.resource_name;
             ask.extend(config_resource::question(AclOperation::DescribeConfigs, kind, name));
         }
     }
@@ -59,7 +60,8 @@ async fn handle(
     permissions: &Permissions<'_>,
     request: &DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let (mut results, mut seen) = (Vec::new(), HashSet::new());
+    let mut results = Vec::new();
+    let mut seen = HashSet::new();
     for asked in &request.resources {
         if !seen.insert((asked.resource_type, &*asked.resource_name)) {
             continue;
@@ -70,7 +72,8 @@ async fn handle(
         let result = DescribeConfigsResult::default()
             .with_resource_type(asked.resource_type)
             .with_resource_name(asked.resource_name.clone());
-        let (kind, name) = (asked.resource_type, &asked.resource_name);
+        let kind = asked.resource_type;
+        let name = &asked.resource_name;
         let allowed =
             config_resource::check(permissions, AclOperation::DescribeConfigs, kind, name);
         results.push(match allowed.and_then(|()| describe(me, view, asked)) {
@@ -92,7 +95,8 @@ fn describe(
     asked: &DescribeConfigsResource,
 ) -> Result<Vec<Described>, Refusal> {
     let resource = own_resource(me, asked.resource_type, &asked.resource_name)?;
-    let (config, image) = (view.config(), view.image());
+    let config = view.config();
+    let image = view.image();
     let set: Option<&Overrides> = image.configs.get(&resource).map(|set| &**set);
     let ConfigResource { kind, name } = &resource;
     let mut described = match kind {
@@ -154,7 +158,8 @@ mod tests {
     #[test]
     fn a_request_for_many_topics_lets_others_go_on() {
         let config = Config::dev("data", 9092, &[]).expect("the defaults are right").config;
-        let (view, security) = (ClusterView::new(&config), Security::new(&config));
+        let view = ClusterView::new(&config);
+        let security = Security::new(&config);
         let client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
         let permissions = Permissions::new(&view, &client, "", &security);
         let topic = |number: usize| {

@@ -125,7 +125,9 @@ async fn symptoms(shard: &Rc<Shard>) -> Symptoms {
             [shard.metrics.symptoms.borrow().recent(now()), damaged_segments(&shard)].concat();
         (symptoms, Box::new(shard.stages.times()), shard.stages.slow_requests())
     };
-    let (mut all, mut times, mut slow) = (Vec::new(), Times::default(), Vec::new());
+    let mut all = Vec::new();
+    let mut times = Times::default();
+    let mut slow = Vec::new();
     for (symptoms, of_shard, requests) in shard.on_all(recent).await {
         all.extend(symptoms);
         times.add(&of_shard);

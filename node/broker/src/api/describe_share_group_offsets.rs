@@ -24,7 +24,8 @@ use std::rc::Rc;
 impl Respond for DescribeShareGroupOffsetsRequest {
     /// Answers for every group. A group that is named twice gets one answer.
     async fn respond(request: Self, call: Call<'_>) -> DescribeShareGroupOffsetsResponse {
-        let (mut seen, mut groups) = (BTreeSet::new(), Vec::new());
+        let mut seen = BTreeSet::new();
+        let mut groups = Vec::new();
         for AskedGroup { group_id, topics, .. } in request.groups {
             let group = Text::from(&*group_id);
             if seen.insert(Text::clone(&group)) {
@@ -156,7 +157,9 @@ async fn high_watermarks(
     broker: &Rc<Broker>,
     partitions: impl Iterator<Item = PartitionId>,
 ) -> BTreeMap<PartitionId, i64> {
-    let (image, mut here, mut elsewhere) = (broker.view.image(), Vec::new(), ends::Wanted::new());
+    let image = broker.view.image();
+    let mut here = Vec::new();
+    let mut elsewhere = ends::Wanted::new();
     for id in partitions {
         let Some((topic, told)) = image.topics.with_id(id.topic).zip(image.topics.partition(id))
         else {

@@ -216,7 +216,8 @@ mod tests {
             .with_response_partition_limit(2)
             .with_cursor(from);
         let config = Config::dev("data", 9092, &[]).expect("the defaults are right").config;
-        let (view, security) = (ClusterView::new(&config), Security::new(&config));
+        let view = ClusterView::new(&config);
+        let security = Security::new(&config);
         let client = Client::new(([127, 0, 0, 1], 1).into(), "PLAINTEXT", false);
         let permissions = Permissions::new(&view, &client, "", &security);
         let response = handle(2000, &image_with("t", 3), "PLAINTEXT", &permissions, &request);

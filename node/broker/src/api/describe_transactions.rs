@@ -15,7 +15,8 @@ use std::collections::HashSet;
 impl Respond for DescribeTransactionsRequest {
     /// Answers for each id once: a repeated one could multiply the size of the response.
     async fn respond(request: Self, call: Call<'_>) -> DescribeTransactionsResponse {
-        let (mut seen, mut states) = (HashSet::new(), Vec::new());
+        let mut seen = HashSet::new();
+        let mut states = Vec::new();
         for id in request.transactional_ids.iter().filter(|id| seen.insert(*id)) {
             let state = describe(id, call).await.unwrap_or_else(|refusal| {
                 TransactionState::default().with_error_code(refusal.code as i16)

@@ -98,7 +98,8 @@ mod tests {
         let left = |error| Ok(vec![Left { member: Text::from("a"), instance: None, error }]);
         for version in 0..=5 {
             let response = respond(version, left(Some(Error::UnknownMemberId)));
-            let (top, of_member) = (response.error_code, response.members.first());
+            let top = response.error_code;
+            let of_member = response.members.first();
             match of_member {
                 None => assert_eq!((version < 3, top), (true, 25)),
                 Some(member) => assert_eq!((version < 3, top, member.error_code), (false, 0, 25)),

@@ -55,7 +55,8 @@ impl Respond for ListTransactionsRequest {
                 return failed(ErrorCode::InvalidRegularExpression);
             }
         }
-        let (names, ids) = (request.state_filters, request.producer_id_filters);
+        let names = request.state_filters;
+        let ids = request.producer_id_filters;
         let is_asked = |state: &State| names.iter().any(|name| &**name == state.name());
         let filter = Arc::new(Filter {
             states: (!names.is_empty()).then(|| State::ALL.into_iter().filter(is_asked).collect()),

@@ -105,7 +105,8 @@ pub fn answer<'a>(
 ) -> Answering<'a> {
     // The header is dropped here. It holds the frame, and a request may wait long.
     let reply_to = request.header.reply_to();
-    let (client, sessions) = (&connection.client, &mut connection.sessions);
+    let client = &connection.client;
+    let sessions = &mut connection.sessions;
     let fetching = Fetching { sessions, share_sessions: &mut connection.share_sessions, waiting };
     with_request!(request.body, body => answer_as(broker, client, fetching, reply_to, body))
 }
@@ -145,7 +146,8 @@ fn answer_as<'a, R: Serve + 'a>(
 /// Checks a request before it is forwarded to the controller, as far as only this broker can. Returns the reply if the request
 /// is refused.
 pub async fn refuse(broker: &Rc<Broker>, client: &Client, request: &Request) -> Option<Reply> {
-    let (began, reply_to) = (now(), request.header.reply_to());
+    let began = now();
+    let reply_to = request.header.reply_to();
     let permissions =
         &Permissions::new(&broker.view, client, reply_to.api.row().name, &broker.security);
     let call = Call { broker, shard: broker, client, permissions, reply_to, began };
@@ -236,7 +238,8 @@ mod tests {
         let forwarded = Api::ALL.iter().filter(|api| api.row().runs_on == RunsOn::Controller);
         assert!(forwarded.eq(&requests.iter().map(RequestBody::api).collect::<Vec<_>>()));
         for request in &requests {
-            let (api, refusal) = (request.api(), ErrorCode::NotController.into());
+            let api = request.api();
+            let refusal = ErrorCode::NotController.into();
             for version in api.row().lowest..=api.row().highest {
                 let response = refused(version, request, &refusal);
                 let reply_to = ReplyTo { api, version, correlation_id: 1 };

@@ -15,10 +15,13 @@ pub(super) async fn matching<T: Send + 'static>(
     name: fn(&T) -> &str,
     is_match: impl Fn(&str) -> bool + Send + Sync + 'static,
 ) -> Vec<T> {
-    let (mut items, mut matching) = (items.into_iter().peekable(), Vec::new());
+    let mut items = items.into_iter().peekable();
+    let mut matching = Vec::new();
     let is_match = Arc::new(is_match);
     while items.peek().is_some() {
-        let (mut some, mut bytes, is_match) = (Vec::new(), 0, Arc::clone(&is_match));
+        let mut some = Vec::new();
+        let mut bytes = 0;
+        let is_match = Arc::clone(&is_match);
         while let Some(item) = items.next_if(|_| bytes < STEP_BYTES) {
             bytes += name(&item).len();
             some.push(item);

@@ -43,7 +43,8 @@ impl Respond for OffsetFetchRequest {
         request: Self,
         Call { broker, client, permissions, .. }: Call<'_>,
     ) -> OffsetFetchResponse {
-        let (image, version) = (broker.view.image(), client.version);
+        let image = broker.view.image();
+        let version = client.version;
         let require_stable = request.require_stable;
         let mut groups = groups_of(version, request);
         let may_group =
@@ -225,7 +226,8 @@ async fn fetch_all(
         }
     }
     let ask = |(id, fetches): (PartitionId, Vec<(usize, OffsetFetch)>)| {
-        let (broker, (sender, coming)) = (Rc::clone(broker), local::oneshot());
+        let broker = Rc::clone(broker);
+        let (sender, coming) = local::oneshot();
         spawn(async move {
             let (places, fetches): (Vec<_>, Vec<_>) = fetches.into_iter().unzip();
             let fetch = move |broker: &Rc<Broker>| fetch_offsets(Rc::clone(broker), id, fetches);

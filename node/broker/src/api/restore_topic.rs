@@ -29,7 +29,8 @@ pub async fn restore(
         id: field.topic_id,
         leader_epoch: LeaderEpoch(field.leader_epoch),
     };
-    let (defaults, config) = (topic_defaults(&broker.node), (*broker.view.config()).clone());
+    let defaults = topic_defaults(&broker.node);
+    let config = (*broker.view.config()).clone();
     let decided = decide(broker, move |image, _| {
         let mut draw = random_u64;
         let random = &mut Random(&mut draw);

@@ -18,7 +18,8 @@ impl Serve for ShareAcknowledgeRequest {
     async fn serve(request: Self, call: Call<'_>, fetching: Fetching<'_>) -> Pending {
         let response =
             handle(&request, call, fetching.share_sessions).await.unwrap_or_else(|why| {
-                let (error_code, error_message) = (why.code as i16, Some(why.text()));
+                let error_code = why.code as i16;
+                let error_message = Some(why.text());
                 ShareAcknowledgeResponse { error_code, error_message, ..Default::default() }
             });
         call.reply(response_to::<Self>(response))

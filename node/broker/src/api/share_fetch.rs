@@ -36,7 +36,8 @@ impl Serve for ShareFetchRequest {
         let Call { broker, client, reply_to, began, .. } = call;
         let fetched = handle(request, call, fetching.share_sessions, fetching.waiting).await;
         let (mut response, records, memory) = fetched.unwrap_or_else(|why| {
-            let (error_code, error_message) = (why.code as i16, Some(why.text()));
+            let error_code = why.code as i16;
+            let error_message = Some(why.text());
             (
                 ShareFetchResponse { error_code, error_message, ..Default::default() },
                 Vec::new(),
@@ -81,7 +82,8 @@ async fn handle(
     let Call { broker, client, .. } = call;
     let consumer =
         Consumer::identify(call, request.group_id.as_deref(), request.member_id.as_deref())?;
-    let (group, epoch) = (&consumer.key.group, request.session_epoch);
+    let group = &consumer.key.group;
+    let epoch = request.session_epoch;
     check(&request)?;
     let until = now().after(millis(request.max_wait_ms));
     if epoch == OPEN_EPOCH
@@ -203,7 +205,8 @@ fn respond(
     call: Call<'_>,
     results: BTreeMap<PartitionId, PartitionResult>,
 ) -> (ShareFetchResponse, Vec<Vec<Bytes>>) {
-    let (mut leaders, mut records) = (Leaders::new(call), Vec::with_capacity(results.len()));
+    let mut leaders = Leaders::new(call);
+    let mut records = Vec::with_capacity(results.len());
     let range = |Acquired { offsets, deliveries }| AcquiredRecords {
         first_offset: offsets.start,
         last_offset: offsets.end - 1,

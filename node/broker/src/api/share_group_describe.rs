@@ -17,7 +17,8 @@ use std::collections::BTreeSet;
 impl Respond for ShareGroupDescribeRequest {
     /// Answers for every group. A group that is named twice gets one answer.
     async fn respond(request: Self, call: Call<'_>) -> ShareGroupDescribeResponse {
-        let (mut seen, mut groups) = (BTreeSet::new(), Vec::new());
+        let mut seen = BTreeSet::new();
+        let mut groups = Vec::new();
         for id in request.group_ids.into_iter().filter(|id| seen.insert(id.clone())) {
             let group = match describe(&id, call).await {
                 Ok(group) if request.include_authorized_operations => group

@@ -45,8 +45,8 @@ handlers!(
 
 async fn perform(request: impl StateRequest, call: Call<'_>) -> Vec<(PartitionId, Outcome)> {
     let (group, operations) = request.unpack();
-    let (group, ids): (Text, Vec<_>) =
-        (group.into(), operations.iter().map(|(id, _)| *id).collect());
+    let group: Text = group.into();
+    let ids: Vec<_> = operations.iter().map(|(id, _)| *id).collect();
     let keyed =
         operations.into_iter().map(|(partition, it)| (Key { group: group.clone(), partition }, it));
     ids.into_iter().zip(ask_here(call.broker, keyed.collect()).await).collect()

@@ -123,7 +123,8 @@ impl Consumer {
                 batches.entry(id).or_default().extend(each);
             }
         }
-        let (mut results, mut valid) = (BTreeMap::new(), Vec::new());
+        let mut results = BTreeMap::new();
+        let mut valid = Vec::new();
         for (id, batches) in batches {
             let read = || Acknowledgements::read(batches, is_renewal).map_err(sessions::refusal_of);
             match Self::may_read(call, id).and_then(|()| read()) {

@@ -26,7 +26,8 @@ impl Respond for StreamsGroupDescribeRequest {
         Call { broker, permissions, .. }: Call<'_>,
     ) -> StreamsGroupDescribeResponse {
         let enabled = check_protocol(&broker.view, "streams", STREAMS_VERSION);
-        let (mut allowed, mut response) = (Vec::new(), StreamsGroupDescribeResponse::default());
+        let mut allowed = Vec::new();
+        let mut response = StreamsGroupDescribeResponse::default();
         for id in &request.group_ids {
             let may = || permissions.check(AclOperation::Describe, AclResource::Group, id);
             match enabled.clone().and_then(|()| may()) {

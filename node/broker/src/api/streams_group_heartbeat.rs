@@ -103,9 +103,7 @@ fn check(
 }
 
 fn failed(code: i16, message: Option<String>) -> StreamsGroupHeartbeatResponse {
-    let mut response = StreamsGroupHeartbeatResponse::default();
-    (response.error_code, response.error_message) = (code, message);
-    response
+    StreamsGroupHeartbeatResponse { error_code: code, error_message: message, ..Default::default() }
 }
 
 /// Creates the topics with the client's permissions. Returns what prevents that, for the application's log.
@@ -127,7 +125,8 @@ async fn create(
             return Err(format!("Unauthorized to CREATE on topics {}", denied.join(", ")));
         }
     }
-    let (mut failures, mut new) = (Vec::new(), Vec::new());
+    let mut failures = Vec::new();
+    let mut new = Vec::new();
     for topic in topics {
         match broker.pending_topics().failure(&topic.name, flowstone_runtime::now()) {
             Some(code) => failures.push(format!("{} ({})", topic.name, code.name())),

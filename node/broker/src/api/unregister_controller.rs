@@ -12,7 +12,8 @@ use std::iter::once;
 
 impl Respond for UnregisterControllerRequest {
     async fn respond(request: Self, Call { broker, .. }: Call<'_>) -> UnregisterControllerResponse {
-        let (id, active_id) = (NodeId(request.controller_id), broker.node.id);
+        let id = NodeId(request.controller_id);
+        let active_id = broker.node.id;
         let unregister = move |active: &mut Active| {
             Decision::of(unregister_controller(active.image(), id, active_id))
         };

@@ -30,7 +30,8 @@ impl Respond for UpdateFeaturesRequest {
             level: update.max_version_level,
             upgrade: UpgradeType::told(version, update.upgrade_type, update.allow_downgrade),
         });
-        let (updates, validate_only): (Vec<_>, _) = (updates.collect(), request.validate_only);
+        let updates: Vec<_> = updates.collect();
+        let validate_only = request.validate_only;
         let update = move |broker: &Rc<Broker>| {
             let broker = Rc::clone(broker);
             async move {

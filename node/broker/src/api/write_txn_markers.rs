@@ -114,7 +114,8 @@ fn changes(request: &WriteTxnMarkersRequest, response: &WriteTxnMarkersResponse)
     for marker in &request.markers {
         let Some(topics) = results.get_mut(&marker.producer_id) else { continue };
         let end = if marker.transaction_result { "commit" } else { "abort" };
-        let (producer, epoch) = (marker.producer_id.0, marker.producer_epoch);
+        let producer = marker.producer_id.0;
+        let epoch = marker.producer_epoch;
         for topic in topics.take(marker.topics.len()) {
             changes.extend(topic.partitions.iter().map(|one| {
                 let index = one.partition_index;

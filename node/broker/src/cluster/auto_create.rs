@@ -65,7 +65,8 @@ pub fn begin_as_described(
 
 /// Waits a moment until this shard has these topics, or the controller has refused them.
 pub async fn wait_for(broker: &Broker, names: impl Iterator<Item = String>) {
-    let (pending, until) = (broker.pending_topics(), now().after(WAIT_MAX));
+    let pending = broker.pending_topics();
+    let until = now().after(WAIT_MAX);
     for name in names {
         while broker.view.image().topics.named(&name).is_none() && !pending.is_refused(&name, now())
         {
@@ -225,7 +226,8 @@ async fn create_here(
     client: Option<Requester>,
     topics: Vec<NewTopic>,
 ) -> Result<Vec<(String, Option<ErrorCode>)>, Refusal> {
-    let (defaults, config) = (topic_defaults(&broker.node), (*broker.view.config()).clone());
+    let defaults = topic_defaults(&broker.node);
+    let config = (*broker.view.config()).clone();
     let create = move |active: &mut Active| {
         let mut draw = random_u64;
         let random = &mut Random(&mut draw);

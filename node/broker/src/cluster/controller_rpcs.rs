@@ -131,7 +131,8 @@ impl ToController for BrokerHeartbeatRequest {
             offline_log_dirs: self.offline_log_dirs,
             cordoned_log_dirs: self.cordoned_log_dirs,
         };
-        let (id, quorum) = (heartbeat.id, broker.quorum().replica());
+        let id = heartbeat.id;
+        let quorum = broker.quorum().replica();
         if let Some(quorum) = quorum {
             let unreachable = self.unreachable_brokers.into_iter().map(NodeId).collect();
             quorum.cannot_reach(id, heartbeat.epoch, unreachable);
@@ -206,7 +207,8 @@ impl ToController for ControllerRegistrationRequest {
 
 impl ToController for AllocateProducerIdsRequest {
     async fn answer(self, broker: &Rc<Broker>) -> Self::Response {
-        let (sender, epoch) = (NodeId(self.broker_id), self.broker_epoch);
+        let sender = NodeId(self.broker_id);
+        let epoch = self.broker_epoch;
         let allocate = |active: &mut Active| allocate_producer_ids(active.image(), sender, epoch);
         match decide(broker.quorum().replica(), allocate).await {
             Ok(block) => AllocateProducerIdsResponse {
@@ -248,7 +250,8 @@ impl ToController for AlterPartitionRequest {
         let alterations: Vec<_> = asked
             .flat_map(|topic| topic.partitions.iter().map(|p| alteration(topic.topic_id, p)))
             .collect();
-        let (sender, epoch) = (NodeId(self.broker_id), self.broker_epoch);
+        let sender = NodeId(self.broker_id);
+        let epoch = self.broker_epoch;
         let alter = |active: &mut Active| active.alter_partitions(sender, epoch, &alterations);
         let answers = match decide(broker.quorum().replica(), alter).await {
             Ok(answers) => answers,
@@ -319,8 +322,10 @@ impl ToController for AssignReplicasToDirsRequest {
                 (directory.id, partitions.collect())
             })
             .collect();
-        let (sender, epoch) = (NodeId(self.broker_id), self.broker_epoch);
-        let (expired, released) = (&self.expired_topics, &self.released_topics);
+        let sender = NodeId(self.broker_id);
+        let epoch = self.broker_epoch;
+        let expired = &self.expired_topics;
+        let released = &self.released_topics;
         let assign = |active: &mut Active| {
             if !assignments.is_empty() {
                 return active.assign_to_directories(sender, epoch, &assignments);

@@ -54,7 +54,8 @@ impl Doubt {
 /// Checks the causes of doubts until the node stops. A controlled shutdown counts as a doubt too,
 /// because the controller then moves this broker's leaderships.
 pub async fn watch(broker: Rc<Broker>) {
-    let (node, membership) = (&broker.node, broker.membership());
+    let node = &broker.node;
+    let membership = broker.membership();
     let fetch_timeout = fetch_timeout(node);
     // If a network partition has blocked the controller's answers for a whole broker session, it
     // has blocked the followers' fetches for at least this long.
@@ -83,7 +84,8 @@ pub async fn watch(broker: Rc<Broker>) {
             "this broker has old metadata, and would not learn of a successor",
         ),
     ];
-    let (mut told, mut paused_at) = (None, None);
+    let mut told = None;
+    let mut paused_at = None;
     let mut leaders = cut_off::Leaders::default();
     while !membership.may_stop.get() && !membership.is_replaced.get() {
         let left = session_left(&broker);

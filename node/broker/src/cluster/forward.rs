@@ -150,7 +150,8 @@ pub async fn call(
             Ok(response) => {
                 let code = ErrorCode::from_number(response.error_code);
                 let code = code.unwrap_or(ErrorCode::UnknownServerError);
-                let (by, permission) = ("the active controller", "ClusterAction on the cluster");
+                let by = "the active controller";
+                let permission = "ClusterAction on the cluster";
                 broker.own_rights.note(response.error_code, by, permission);
                 match code {
                     ErrorCode::NotController => {}

@@ -10,7 +10,8 @@ use tracing::{info, warn};
 
 /// Passes on the requests in `delta`. The replicas follow `image` already.
 pub fn begin(shard: &Shard, image: &Image, delta: &Delta) {
-    let (me, shuts_down) = (shard.node.id, shard.node.status.is_leaving());
+    let me = shard.node.id;
+    let shuts_down = shard.node.status.is_leaving();
     for (id, asked) in &delta.hand_overs {
         // The controller asks again if the replica is not open, or is on its way to another shard.
         let Some((partition, told)) = shard.replicas.find(*id).zip(image.topics.partition(*id))
@@ -39,7 +40,9 @@ pub fn report_if_missed(node: &Node, partition: &Partition, leader: NodeId) {
     if !is_planned || [node.id, NodeId::NONE].contains(&leader) {
         return;
     }
-    let (topic, partition, successor) = (&*partition.topic, partition.id.index, leader.0);
+    let topic = &*partition.topic;
+    let partition = partition.id.index;
+    let successor = leader.0;
     match replica.lacks_without_hand_over(leader) {
         None => {}
         Some(0) => info!(

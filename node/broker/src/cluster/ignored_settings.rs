@@ -31,7 +31,9 @@ fn overridden(key: &Described, node_id: i32) -> Vec<String> {
     let Some(in_force) = &first.value else { return Vec::new() };
     let of_file = others.iter().filter(|it| it.source == Source::StaticBroker);
     let warnings = of_file.filter_map(|hidden| {
-        let (name, own, stronger) = (&hidden.name, hidden.value.as_ref()?, &first.name);
+        let name = &hidden.name;
+        let own = hidden.value.as_ref()?;
+        let stronger = &first.name;
         let why = match first.source {
             _ if name == stronger && own.trim().eq_ignore_ascii_case(in_force.trim()) => return None,
             Source::DynamicDefaultBroker => format!(

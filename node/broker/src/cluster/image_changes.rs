@@ -48,7 +48,8 @@ type ToOpen = (PartitionId, bool);
 /// Applies a new image. Returns once the shard's replicas follow it. Slow logs are opened in the background, and all logs
 /// are deleted there. A log that cannot be opened is reported and left out.
 pub async fn take_over(broker: &Rc<Broker>, published: Published) {
-    let (image, delta) = (Arc::clone(&published.image), Arc::clone(&published.delta));
+    let image = Arc::clone(&published.image);
+    let delta = Arc::clone(&published.delta);
     let starts = !broker.replicas.follow_images.get();
     let before = broker.view.image();
     // Such a snapshot may be from a repair of the metadata. What it lacks was not deleted, so no log must follow it.
@@ -135,7 +136,8 @@ pub fn watch(broker: &Broker, published: Published) {
 /// Images from before the registration of this process say what an earlier process led. They change nothing here. After
 /// that, another process may register with the same node id, if this one was not heard for long. Then this one ends.
 fn follow(broker: &Rc<Broker>, before: &Image, image: &Arc<Image>, delta: &Delta) -> Vec<ToOpen> {
-    let (node, replicas) = (&broker.node, &broker.replicas);
+    let node = &broker.node;
+    let replicas = &broker.replicas;
     if broker.membership().is_replaced.get() {
         return Vec::new();
     }
@@ -207,7 +209,8 @@ fn start_replication(broker: &Rc<Broker>) {
         to_brokers: broker.security.tls.to_brokers.clone(),
         responses: Rc::clone(&broker.connections.memory.from_leaders),
     };
-    let (asking, leading) = (Rc::clone(broker), Rc::clone(broker));
+    let asking = Rc::clone(broker);
+    let leading = Rc::clone(broker);
     let alter_partition = async move |request| controller_link::ask(&asking, request).await;
     replication::start(context, alter_partition, move || {
         leading.coordinators().follow(&leading.replicas);
@@ -285,7 +288,9 @@ fn close(shard: &Shard, ids: impl Iterator<Item = PartitionId>) -> Vec<Rc<Partit
 
 async fn open_logs(broker: &Rc<Broker>, logs: Vec<ToOpen>) {
     let places = Semaphore::new(LOGS_AT_ONCE);
-    let (began, mut told, count) = (now(), now(), logs.len());
+    let began = now();
+    let mut told = now();
+    let count = logs.len();
     for (id, is_new) in &logs {
         broker.replicas.to_open.add(*id, *is_new);
     }
@@ -317,7 +322,8 @@ async fn open_hurried(broker: Rc<Broker>) {
     loop {
         let id = broker.replicas.to_open.next_hurried().await;
         if broker.replicas.to_open.has(id) {
-            let (place, opening) = (places.acquire().await, Rc::clone(&broker));
+            let place = places.acquire().await;
+            let opening = Rc::clone(&broker);
             spawn(async move {
                 if let Some(is_new) = opening.replicas.to_open.take(id) {
                     open_log(&opening, id, is_new).await;
@@ -336,8 +342,10 @@ async fn open_log(broker: &Broker, id: PartitionId, is_new: bool) {
     if !broker.owners.is_here(id) {
         return;
     }
-    let (node, store, view, replicas) =
-        (&broker.node, &broker.store, &broker.view, &broker.replicas);
+    let node = &broker.node;
+    let store = &broker.store;
+    let view = &broker.view;
+    let replicas = &broker.replicas;
     let before = view.settings(id.topic).ok();
     let opened = replicas.open(node.id, store, view, id, is_new).await;
     broker.new_logs.opened.notify_all(); // The requests continue after this function, which does not wait again.

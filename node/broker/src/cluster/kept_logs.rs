@@ -43,7 +43,8 @@ pub fn start(broker: &Rc<Broker>) {
                     && !dir.kept_topics().is_empty()
                     && let Some(turn) = removing.try_acquire()
                 {
-                    let (broker, dir) = (Rc::clone(&broker), dir.clone());
+                    let broker = Rc::clone(&broker);
+                    let dir = dir.clone();
                     spawn(async move {
                         remove_ended(&broker, &dir).await;
                         drop(turn);
@@ -53,7 +54,8 @@ pub fn start(broker: &Rc<Broker>) {
             if broker.view.image().kept.count() > 0
                 && let Some(turn) = asking.try_acquire()
             {
-                let (broker, removing) = (Rc::clone(&broker), Rc::clone(&removing));
+                let broker = Rc::clone(&broker);
+                let removing = Rc::clone(&removing);
                 spawn(async move {
                     ask_to_end(&broker, &removing).await;
                     drop(turn);
@@ -76,7 +78,8 @@ async fn remove_ended(shard: &Shard, dir: &LogDir) {
         let mut partitions = 0;
         for (id, _) in dir.kept_logs(topic) {
             // The log of an undeleted topic stays until it is opened.
-            let (image, me) = (shard.view.image(), shard.node.id);
+            let image = shard.view.image();
+            let me = shard.node.id;
             if is_assigned(&image, id, me) || image.kept.has_replica(id, me) {
                 continue;
             }
@@ -95,7 +98,9 @@ async fn remove_ended(shard: &Shard, dir: &LogDir) {
 
 /// `removing` has one semaphore for each log directory, which is taken while kept logs are removed there.
 async fn ask_to_end(broker: &Rc<Broker>, removing: &[Semaphore]) {
-    let (node, image, now) = (&broker.node, broker.view.image(), guarded_clock());
+    let node = &broker.node;
+    let image = broker.view.image();
+    let now = guarded_clock();
     let expired = image.kept.all().filter(|kept| kept_until(&image, kept) <= now);
     let expired_topics: Vec<Uuid> = expired.map(|kept| kept.topic.id).collect();
     let mut released_topics = Vec::new();
@@ -136,12 +141,14 @@ async fn ask_to_end(broker: &Rc<Broker>, removing: &[Semaphore]) {
 
 /// The kept topics with this name, or all for an empty name, with this broker's logs of them.
 pub async fn report(shard: &Rc<Shard>, name: &str) -> Deleted {
-    let (image, now) = (shard.view.image(), guarded_clock());
+    let image = shard.view.image();
+    let now = guarded_clock();
     let named = image.kept.all().filter(|kept| name.is_empty() || *kept.topic.name == *name);
     let named: Vec<_> = named.filter(|kept| is_kept_at(&image, kept, now)).collect();
     let ids: Vec<Uuid> = named.iter().map(|kept| kept.topic.id).collect();
     let closing = move |shard: Rc<Shard>| {
-        let (mut ids, image) = (ids.clone(), shard.view.image());
+        let mut ids = ids.clone();
+        let image = shard.view.image();
         ids.retain(|id| image.topics.with_id(*id).is_some() || shard.replicas.holds_any(*id));
         async { ids }
     };

@@ -180,7 +180,8 @@ async fn register(broker: &Rc<Broker>) -> anyhow::Result<()> {
     let node = &broker.node;
     let patience = node.config.settings.initial_registration_timeout_ms.max(0) as u64;
     let mut until = now().after(Duration::from_millis(patience));
-    let (mut told, mut is_disk_told) = (String::new(), false);
+    let mut told = String::new();
+    let mut is_disk_told = false;
     let epoch = loop {
         if broker.membership().is_replaced.get() {
             bail!("another process has registered with this node id");
@@ -282,7 +283,8 @@ async fn ask_to_register(broker: &Rc<Broker>) -> Result<i64, String> {
 /// them by registering again, as Kafka's `BrokerRegistrationTracker` does. It keeps its epoch. `told` is the last reason in
 /// the log why that is impossible.
 async fn register_directories(broker: &Rc<Broker>, told: &mut String) {
-    let (node, image) = (&broker.node, broker.view.image());
+    let node = &broker.node;
+    let image = broker.view.image();
     let lacks = image.brokers.get(&node.id).is_some_and(|broker| broker.log_dirs.is_empty());
     if !lacks || !image.metadata_version().has_directories() {
         return;
@@ -319,7 +321,8 @@ fn supported(features: Vec<BrokerFeature>) -> Vec<RegisteredFeature> {
 }
 
 fn registration(broker: &Broker) -> BrokerRegistrationRequest {
-    let (node, flushed) = (&broker.node, broker.membership().last_run.borrow());
+    let node = &broker.node;
+    let flushed = broker.membership().last_run.borrow();
     let online = node.dirs.iter().filter(|dir| dir.failure().is_none());
     let may_lack_records = broker.membership().may_lack_records.get();
     BrokerRegistrationRequest {
@@ -403,8 +406,11 @@ fn start_beating(broker: &Rc<Broker>) {
 
 /// Sends heartbeats until the node stops.
 async fn beat(broker: Rc<Broker>) {
-    let (node, membership) = (&broker.node, broker.membership());
-    let (mut told, mut failing, mut wait) = (String::new(), None, FIRST_WAIT);
+    let node = &broker.node;
+    let membership = broker.membership();
+    let mut told = String::new();
+    let mut failing = None;
+    let mut wait = FIRST_WAIT;
     while !membership.may_stop.get() && !membership.is_replaced.get() {
         register_directories(&broker, &mut told).await;
         // A change while this heartbeat is under way needs another one.
@@ -441,7 +447,8 @@ async fn beat(broker: Rc<Broker>) {
                 pause
             }
             Ok(response) => {
-                let (by, permission) = ("the active controller", "ClusterAction on the cluster");
+                let by = "the active controller";
+                let permission = "ClusterAction on the cluster";
                 broker.own_rights.note(response.error_code, by, permission);
                 let code = ErrorCode::from_number(response.error_code);
                 if matches!(
@@ -473,7 +480,8 @@ async fn beat(broker: Rc<Broker>) {
 }
 
 fn heartbeat(broker: &Broker) -> BrokerHeartbeatRequest {
-    let (node, membership) = (&broker.node, broker.membership());
+    let node = &broker.node;
+    let membership = broker.membership();
     let offline = node.dirs.iter().filter(|dir| dir.failure().is_some());
     let cordoned =
         node.dirs.iter().filter(|dir| dir.is_cordoned() && !dir.directory_id().is_zero());

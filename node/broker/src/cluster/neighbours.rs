@@ -50,7 +50,8 @@ pub async fn watch(broker: Rc<Broker>) {
 
 /// A broker that is not active has no neighbours.
 fn wanted(shard: &Shard) -> Vec<Neighbour> {
-    let (node, image) = (&shard.node, shard.view.image());
+    let node = &shard.node;
+    let image = shard.view.image();
     let ids = if image.is_active(node.id) { neighbours(&image, node.id) } else { Vec::new() };
     let neighbour = |id| {
         let address = broker_address::address(&image, id, &node.config.inter_broker_listener)?;
@@ -63,7 +64,8 @@ fn start(broker: &Rc<Broker>, (id, _, address): Neighbour) -> local::Sender<()> 
     broker.membership().note_neighbour(id, Some(false));
     let client_id = format!("broker-{}-neighbour", broker.node.id);
     let link = Link::new(address, client_id, &broker.security.tls.to_brokers);
-    let (broker, (keeps, dropped)) = (Rc::clone(broker), local::oneshot());
+    let broker = Rc::clone(broker);
+    let (keeps, dropped) = local::oneshot();
     spawn(async move {
         let ended = async {
             dropped.await;

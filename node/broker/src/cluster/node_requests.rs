@@ -78,7 +78,8 @@ async fn respond(
     if let Err(refusal) = permissions.check_cluster(api.needs) {
         return refuse(head, refusal.code as i16);
     }
-    let (listener, connection) = (client.listener, client.connection);
+    let listener = client.listener;
+    let connection = client.connection;
     let sender = broker_of(head, &body);
     let voter = voter_of(head, &body);
     let serve = move |broker: &Rc<Broker>| {

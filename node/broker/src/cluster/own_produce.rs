@@ -27,7 +27,8 @@ pub async fn produce(
     batch: Bytes,
 ) -> Result<(), Refusal> {
     let away = |why: String| Refusal::new(ErrorCode::LeaderNotAvailable, why);
-    let (image, listener) = (shard.view.image(), &shard.node.config.inter_broker_listener);
+    let image = shard.view.image();
+    let listener = &shard.node.config.inter_broker_listener;
     let leader =
         image.topics.partition(id).ok_or_else(|| away("the topic was deleted".to_owned()))?.leader;
     if leader == shard.node.id {

@@ -77,7 +77,8 @@ impl<C: Call> Peers<C> {
         to: Address,
         call: C,
     ) -> impl Future<Output = C::Outcome> + use<C> {
-        let ((caller, outcome), class) = (local::oneshot(), call.class());
+        let (caller, outcome) = local::oneshot();
+        let class = call.class();
         let mut busy = self.busy.borrow_mut();
         let idle = || Peer { requests: vec![0; C::CONNECTIONS], queues: BTreeMap::new() };
         let queue = busy.entry(to.clone()).or_insert_with(idle).queues.entry(class.clone());
@@ -119,7 +120,9 @@ impl<C: Call> Peers<C> {
         let mut busy = self.busy.borrow_mut();
         let peer = busy.get_mut(to).expect("it has a task");
         let queue = peer.queues.get_mut(class).expect("it has a task");
-        let (mut calls, mut callers, mut elements) = (Vec::new(), BTreeMap::new(), 0);
+        let mut calls = Vec::new();
+        let mut callers = BTreeMap::new();
+        let mut elements = 0;
         while calls.len() < CALLS_MAX
             && elements < C::ELEMENTS_MAX
             && let Some((call, caller)) =

@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn a_failure_is_forgotten_so_that_the_creation_is_tried_again() {
-        let (creations, at) = (PendingTopics::default(), Instant::default());
+        let creations = PendingTopics::default();
+        let at = Instant::default();
         creations.failed("a".to_owned(), ErrorCode::InvalidReplicationFactor, at);
         assert_eq!(creations.failure("a", at), Some(ErrorCode::InvalidReplicationFactor));
         assert_eq!(creations.failure("a", at.after(FAILURE_KEPT)), None);
@@ -86,7 +87,8 @@ mod tests {
 
     #[test]
     fn only_the_last_attempt_counts_as_a_refusal() {
-        let (creations, at) = (PendingTopics::default(), Instant::default());
+        let creations = PendingTopics::default();
+        let at = Instant::default();
         creations.failed("a".to_owned(), ErrorCode::InvalidReplicationFactor, at);
         assert!(creations.is_refused("a", at));
         creations.begin("a");

@@ -87,7 +87,8 @@ impl Quorum {
 
 /// The settings of this node's replica of the metadata log.
 pub fn settings(node: &Node, security: Security, bootstrap: Vec<MetadataRecord>) -> Settings {
-    let (config, keys) = (&node.config, &node.config.settings);
+    let config = &node.config;
+    let keys = &node.config.settings;
     let optional = |millis: i32| (millis > 0).then(|| Duration::from_millis(millis as u64));
     let topic = config.topic(None);
     let balance = keys.leader_imbalance_check_seconds.unsigned_abs();

@@ -46,11 +46,13 @@ enum Condition {
 
 /// Tells the controller what it does not know yet. Called once a second.
 pub fn tell(broker: &Rc<Broker>) {
-    let (work, image) = (&broker.replicas.work, broker.view.image());
+    let work = &broker.replicas.work;
+    let image = broker.view.image();
     if !image.metadata_version().has_directories() || work.is_telling.get() {
         return;
     }
-    let (mut found, now) = (Vec::new(), now());
+    let mut found = Vec::new();
+    let now = now();
     work.to_place.borrow_mut().retain(|id, since| {
         let condition = condition(broker, *id, *since, now);
         let is_behind =

@@ -76,7 +76,8 @@ pub async fn ask_partitions(
     questions: impl IntoIterator<Item = (PartitionId, Request)>,
 ) -> Vec<Answer> {
     let ask = |(id, request)| {
-        let (broker, (sender, answer)) = (Rc::clone(broker), local::oneshot());
+        let broker = Rc::clone(broker);
+        let (sender, answer) = local::oneshot();
         spawn(async move {
             drop(sender.send(ask_partition(&broker, id, request, Sender::BROKER).await));
         });

@@ -73,7 +73,8 @@ impl Cluster for GroupCluster<'_> {
     }
 
     fn topic_hash(&self, name: &str) -> Option<u64> {
-        let (topic, mut hashes) = (self.image.topics.named(name)?, self.hashes.0.borrow_mut());
+        let topic = self.image.topics.named(name)?;
+        let mut hashes = self.hashes.0.borrow_mut();
         if let Some((known, hash)) = hashes.get(&topic.id)
             && known.as_ptr() == Arc::as_ptr(topic)
         {
@@ -112,7 +113,8 @@ impl Cluster for GroupCluster<'_> {
 
     fn streams_config(&self, group: &str) -> StreamsConfig {
         let resource = ConfigResource { kind: ResourceKind::Group, name: group.to_owned() };
-        let (set, server) = (self.image.configs.get(&resource), &self.config.settings);
+        let set = self.image.configs.get(&resource);
+        let server = &self.config.settings;
         let own = |name, server| {
             set.and_then(|set| self.config.group_number(set, name)).unwrap_or(server)
         };

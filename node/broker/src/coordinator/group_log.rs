@@ -44,7 +44,8 @@ impl Replay for GroupReplay {
 impl GroupReplay {
     /// Everything was read.
     pub fn finish(self, partition: &Partition) -> Loading {
-        let (topic, index) = (&*partition.topic, partition.id.index);
+        let topic = &*partition.topic;
+        let index = partition.id.index;
         if !self.unknown.is_empty() {
             let kinds = &self.unknown;
             warn!(

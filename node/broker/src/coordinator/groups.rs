@@ -303,7 +303,8 @@ impl Core for Groups {
         let mut effects = Vec::new();
         for (group, before, remaining) in self.tick(time(), &shell.cluster(), &mut effects) {
             shell.context.peer_log.line(|left_out| {
-                let (group, removed) = (flowstone_audit::kept(&group), before - remaining);
+                let group = flowstone_audit::kept(&group);
+                let removed = before - remaining;
                 warn!(?group, removed, remaining, left_out, "members of a group have failed: they sent no heartbeat, or did not finish a rebalance in time");
             });
         }

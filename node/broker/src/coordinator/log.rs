@@ -132,10 +132,12 @@ pub(super) fn split(
 
 /// Reads the whole partition, as far as it is committed and beyond. Returns the log end offset, too.
 pub async fn replay<R: Replay>(partition: &Partition) -> anyhow::Result<(R, Offset)> {
-    let (mut replay, log) = (R::default(), &partition.log);
+    let mut replay = R::default();
+    let log = &partition.log;
     // A segment that is replaced between two reads could lose a tombstone whose key was already read.
     let _pause = log.pause_compaction();
-    let (committed, end) = (partition.high_watermark(), log.log_end());
+    let committed = partition.high_watermark();
+    let end = log.log_end();
     let mut from = log.log_start();
     while from < end {
         let bytes = log.read(from, end, LOAD_BYTES, true).await?.joined();

@@ -59,7 +59,9 @@ pub async fn serve_coordinators(broker: Rc<Broker>) {
 /// Writes markers until each partition has one, or until this coordinator has ended. Its successor writes them again.
 async fn end_transaction(broker: &Rc<Broker>, coordinator: &Rc<Shell>, markers: Markers) {
     let Markers { transactional_id: id, producer, is_commit, version, mut partitions } = markers;
-    let (began, mut pause, mut warned) = (now(), RETRY_MIN, now());
+    let began = now();
+    let mut pause = RETRY_MIN;
+    let mut warned = now();
     let mut is_current = false;
     while coordinator.read(|_| ()).is_ok() && coordinator.partition.is_led() {
         let marker = Marker {
@@ -112,7 +114,8 @@ fn by_leader(
     partitions: Partitions,
     is_current: bool,
 ) -> (BTreeMap<NodeId, Partitions>, Vec<Failed>) {
-    let (mut led, mut unknown) = (BTreeMap::<NodeId, Partitions>::new(), Vec::new());
+    let mut led = BTreeMap::<NodeId, Partitions>::new();
+    let mut unknown = Vec::new();
     for (name, indexes) in partitions {
         let topic = image.topics.named(&name);
         for index in indexes {
@@ -141,7 +144,8 @@ async fn send(
 ) -> Vec<Failed> {
     let image = broker.view.image();
     let (mut elsewhere, mut failed) = by_leader(&image, partitions, is_current);
-    let (mut here, mut names) = (Vec::new(), Vec::new());
+    let mut here = Vec::new();
+    let mut names = Vec::new();
     for (name, indexes) in elsewhere.remove(&broker.node.id).unwrap_or_default() {
         let topic = image.topics.named(&name).expect("the image has its leader").id;
         for index in indexes {

@@ -155,7 +155,8 @@ impl<C: Core> Coordinators<C> {
         if matches!(before.partition.log.state(), LogState::Failed(_)) {
             before.log_failed();
         } else if before.unload() {
-            let (subject, topic) = (C::SUBJECT, C::TOPIC);
+            let subject = C::SUBJECT;
+            let topic = C::TOPIC;
             info!(
                 partition = id.index,
                 "another broker coordinates the {subject} of this {topic} partition now"
@@ -354,7 +355,8 @@ impl<C: Core> Coordinator<C> {
 
     fn log_failed(&self) {
         if self.unload() {
-            let (subject, topic) = (C::SUBJECT, C::TOPIC);
+            let subject = C::SUBJECT;
+            let topic = C::TOPIC;
             warn!(
                 partition = self.partition.id.index,
                 "this broker no longer coordinates the {subject} of this {topic} partition: its log failed"
@@ -375,7 +377,8 @@ impl<C: Core> Coordinator<C> {
     /// Reads the log. After an error of the host or the disk it tries again: this broker still leads, so no other one
     /// serves this partition. `None` if the coordinator is gone.
     async fn replay(&self) -> Option<(C::Loading, Offset)> {
-        let (partition, subject) = (self.partition.id.index, C::SUBJECT);
+        let partition = self.partition.id.index;
+        let subject = C::SUBJECT;
         let may_pass = |error: &ReadError| {
             matches!(error, ReadError::Storage(_))
                 || (matches!(error, ReadError::Corrupt { .. }) && self.partition.may_be_repaired())

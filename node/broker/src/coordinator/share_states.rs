@@ -28,7 +28,8 @@ impl Coordinators<ShareStates> {
         let asked = self.serving(id).and_then(|shell| {
             let answer = shell
                 .turn(|core, shell| shell.with_turn(|turn| core.request(key, operation, turn)));
-            let (answer, until) = (answer.ok_or(Unserved::Elsewhere)?, shell.write_deadline());
+            let answer = answer.ok_or(Unserved::Elsewhere)?;
+            let until = shell.write_deadline();
             let end = shell.partition.log.log_end();
             Ok((answer, until, shell.partition.acknowledged(Acks::All, end, until)))
         });
@@ -57,7 +58,8 @@ impl Shell {
     }
 
     fn with_turn<T>(&self, decide: impl FnOnce(&mut Turn<'_>) -> T) -> T {
-        let (node, image) = (self.context.view.config(), self.context.view.image());
+        let node = self.context.view.config();
+        let image = self.context.view.image();
         let prune_ms = node.internal_number("share.coordinator.state.topic.prune.interval.ms");
         let config = Config {
             updates_per_snapshot: node.settings.share_updates_per_snapshot,

@@ -151,7 +151,8 @@ impl Shell {
 
     fn with_turn<T>(self: &Rc<Self>, decide: impl FnOnce(&mut Turn<'_>) -> T) -> T {
         let view = &self.context.view;
-        let (node, mut effects) = (view.config(), Vec::new());
+        let node = view.config();
+        let mut effects = Vec::new();
         let config = Config {
             timeout_ms_max: node.settings.transaction_timeout_ms_max,
             expiration_ms: node.settings.transactional_id_expiration_ms,
@@ -179,7 +180,8 @@ impl Shell {
             Effect::WriteMarkers { markers, after } => {
                 let is_commit = markers.is_commit;
                 shared.count(|n| if is_commit { &mut n.committed } else { &mut n.aborted });
-                let (shell, committed) = (Rc::clone(self), self.committed(after, |_, _| ()));
+                let shell = Rc::clone(self);
+                let committed = self.committed(after, |_, _| ());
                 spawn(async move {
                     if committed.await {
                         shell.hand_over(Task::WriteMarkers(markers));
@@ -245,7 +247,8 @@ impl Core for Transactions {
 
     fn loaded(loading: Loading, end: Offset, shell: &Rc<Shell>) -> Self {
         if loading.skipped() > 0 {
-            let (partition, records) = (shell.partition.id.index, loading.skipped());
+            let partition = shell.partition.id.index;
+            let records = loading.skipped();
             warn!(
                 partition,
                 records, "skipped records of {TRANSACTION_STATE} with an unknown version"

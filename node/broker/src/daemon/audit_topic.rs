@@ -69,7 +69,8 @@ impl Copier {
     async fn run(mut self) {
         let mut failures = 0_u32;
         while self.broker.life.stage() < Stage::Stopping {
-            let (outcome, topic) = (self.step().await, &self.name);
+            let outcome = self.step().await;
+            let topic = &self.name;
             match outcome {
                 Ok(has_more) => {
                     if std::mem::take(&mut failures) >= FAILURES_TOLD {
@@ -105,9 +106,11 @@ impl Copier {
         if self.topic != Some(partition.topic) {
             let noted = self.noted(partition.topic).await.map_err(of_dir)?;
             self.counts().copied.store(noted, Relaxed);
-            (self.topic, self.place) = (Some(partition.topic), None);
+            self.topic = Some(partition.topic);
+            self.place = None;
         }
-        let (after, last) = (self.counts().copied.load(Relaxed), self.counts().last.load(Relaxed));
+        let after = self.counts().copied.load(Relaxed);
+        let last = self.counts().last.load(Relaxed);
         if after >= last {
             return Ok(false);
         }
@@ -118,8 +121,8 @@ impl Copier {
         let bytes = self.read(file, offset).await.map_err(of_dir)?;
         let found = ToCopy::find(&bytes, after, through);
         if !found.lines.is_empty() {
-            let (mut batch, key) =
-                (BatchBuilder::new(Offset::ZERO), self.broker.node.id.to_string());
+            let mut batch = BatchBuilder::new(Offset::ZERO);
+            let key = self.broker.node.id.to_string();
             for line in &found.lines {
                 batch.push(wall_clock(), Some(key.as_bytes()), Some(line), &[]);
             }

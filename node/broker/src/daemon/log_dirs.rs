@@ -285,7 +285,8 @@ async fn direct_io(config: &Config, dirs: &BTreeSet<&Path>) -> anyhow::Result<bo
     for path in dirs {
         let space =
             fs::space(path).await.with_context(|| format!("cannot inspect {}", path.display()))?;
-        let (dir, kind) = (path.display(), space.kind);
+        let dir = path.display();
+        let kind = space.kind;
         info!(%dir, file_system = kind, usable_mib = space.usable >> 20, "data directory");
         if matches!(kind, "tmpfs" | "ramfs") {
             warn!(

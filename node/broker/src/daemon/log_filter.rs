@@ -94,7 +94,8 @@ fn resolve(filter: &LogFilter) -> (LogFilter, Vec<String>) {
     let mut named: Vec<_> = filter.modules.iter().collect();
     // The longest name decides, as it does in tracing.
     named.sort_by_key(|(name, _)| name.len());
-    let (mut levels, mut unknown) = (BTreeMap::<String, LogLevel>::new(), Vec::new());
+    let mut levels = BTreeMap::<String, LogLevel>::new();
+    let mut unknown = Vec::new();
     for (name, level) in &named {
         let others = other_modules(name);
         if others.is_empty() && !exists(name) {

@@ -158,7 +158,8 @@ impl ProbedController<'_> {
 impl ProbedReplica<'_> {
     /// `None` while it is offline, or its log is being truncated.
     pub fn state(&self) -> Option<ReplicaState> {
-        let (replica, log) = (self.0.replica(), &self.0.log);
+        let replica = self.0.replica();
+        let log = &self.0.log;
         let epoch = Some(replica.leader_epoch());
         let (leads_in, fenced_in) = match replica.role() {
             Role::Leader(_) => (epoch, None),

@@ -108,7 +108,9 @@ impl Boot {
             percents,
             config.tiered.is_some(),
         );
-        let (mut mailers, mut starts, mut mailboxes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut mailers = Vec::new();
+        let mut starts = Vec::new();
+        let mut mailboxes = Vec::new();
         for _ in 0..shards {
             let (mailer, jobs) = mailbox(MAILBOX_JOBS_MAX);
             let (starter, start) = mailbox(1);
@@ -339,7 +341,8 @@ impl Boot {
         run_tasks(broker);
         token_sweep::start(broker);
         let accept = |(listener, plan): (listener::Bound, &ListenerPlan)| {
-            let (broker, plan) = (Rc::clone(broker), plan.clone());
+            let broker = Rc::clone(broker);
+            let plan = plan.clone();
             let waits = !broker.node.config.settings.starts_early(plan.name);
             spawn(async move {
                 if waits {
@@ -514,7 +517,8 @@ fn welcome(node: &Node, metrics: Option<SocketAddr>, registry: Option<&str>) {
     };
     let Endpoint { host, port } = &listener.advertised;
     let dirs: Vec<String> = node.dirs.iter().map(|dir| dir.path().display().to_string()).collect();
-    let (version, dirs) = (flowstone_base::version::current(), dirs.join(", "));
+    let version = flowstone_base::version::current();
+    let dirs = dirs.join(", ");
     println!(
         "
   Flowstone {version} is ready. Kafka clients connect to {host}:{port}

@@ -54,7 +54,8 @@ pub async fn stop(shard: &Shard) {
 
 /// Writes the file unless it has this content. Returns its content.
 async fn save(shard: &Shard, saved: &[u8]) -> Vec<u8> {
-    let (node, image) = (Arc::clone(&shard.node), shard.view.image());
+    let node = Arc::clone(&shard.node);
+    let image = shard.view.image();
     node.status.users.note_waiting(wall_clock());
     node.status
         .users

@@ -31,14 +31,16 @@ pub type Wanted = BTreeMap<NodeId, Partitions>;
 
 /// Asks all leaders at once. Partitions whose leader does not answer are left out.
 pub async fn ask(broker: &Rc<Broker>, wanted: Wanted) -> ReadableEnds {
-    let (image, config) = (broker.view.image(), broker.view.config());
+    let image = broker.view.image();
+    let config = broker.view.config();
     let address = |id: &NodeId| broker_address::address(&image, *id, &config.inter_broker_listener);
     let addresses: BTreeSet<_> = image.brokers.keys().filter_map(address).collect();
     broker.to_leaders().retain(|address| addresses.contains(address));
     let mut coming = Vec::with_capacity(wanted.len());
     for (leader, partitions) in wanted {
         let Some(address) = address(&leader) else { continue };
-        let (link, broker) = (broker.to_leaders().to(&address), Rc::clone(broker));
+        let link = broker.to_leaders().to(&address);
+        let broker = Rc::clone(broker);
         let (done, answer) = oneshot();
         spawn(async move {
             let request = request(&partitions);

@@ -108,7 +108,8 @@ impl Scrape {
         history: &mut EndHistory,
         now: Instant,
     ) -> Vec<(Arc<str>, Arc<str>, u64)> {
-        let (mut unread, mut lags) = (Unread::default(), Vec::new());
+        let mut unread = Unread::default();
+        let mut lags = Vec::new();
         self.by_group_and_topic(|group, name, all| {
             let Some(topic) = self.image.topics.named(name).map(|topic| topic.id) else { return };
             let mut longest = Some(0);

@@ -117,7 +117,8 @@ pub async fn open(
             "cannot listen on {address} for metrics: set {KEY} to another address, or to nothing"
         )
     })?;
-    let (address, status) = (listener.local_addr(), Rc::<Status>::default());
+    let address = listener.local_addr();
+    let status = Rc::<Status>::default();
     let first_tls = tls.of(METRICS_LISTENER).filter(|_| config.settings.metrics_tls);
     let port = Port {
         status: Rc::clone(&status),
@@ -149,8 +150,8 @@ struct Port {
 impl Port {
     /// Performs the TLS handshake if the peer begins one. Returns the stream, whether it has TLS, and the start of its request.
     async fn open(&self, connection: &Connection) -> Option<(Stream, bool, Buffer)> {
-        let (plain, buffer) =
-            (Stream::plain(connection.clone()), Buffer::with_capacity(REQUEST_BYTES_MAX));
+        let plain = Stream::plain(connection.clone());
+        let buffer = Buffer::with_capacity(REQUEST_BYTES_MAX);
         let Some(first_tls) = &self.first_tls else { return Some((plain, false, buffer)) };
         let (received, mut buffer) = connection.recv_upto(buffer, 1).await;
         received.ok()?;
@@ -200,7 +201,8 @@ async fn accept(listener: Listener, port: Rc<Port>) {
         {
             oldest.shutdown();
         }
-        let (place, port) = (places.acquire().await, Rc::clone(&port));
+        let place = places.acquire().await;
+        let port = Rc::clone(&port);
         port.silent.borrow_mut().insert(number, connection.clone());
         spawn(async move {
             deadline(now().after(PATIENCE), Box::pin(respond(&connection, number, &port))).await;

@@ -52,7 +52,8 @@ pub async fn exposition(broker: &Rc<Broker>) -> String {
         (scrape, wanted) = offload(look).await;
         scrape.ends_elsewhere = ends::ask(broker, wanted).await;
     }
-    let (history, now) = (Arc::clone(&broker.metrics.end_history), now());
+    let history = Arc::clone(&broker.metrics.end_history);
+    let now = now();
     // The text can be megabytes with 10 000 partitions, so it is not written on a shard.
     offload(move || {
         scrape.lag_seconds =

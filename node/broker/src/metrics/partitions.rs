@@ -79,7 +79,8 @@ mod tests {
             .find(|it| it.name == "kafka_topic_partition_replicas")
             .unwrap();
         let series_and_left_out = |partitions: usize| {
-            let (image, mut text) = (crate::api::image_with("t", partitions as i32), String::new());
+            let image = crate::api::image_with("t", partitions as i32);
+            let mut text = String::new();
             put_each(&image, &mut Series::new(metric, &mut text), |_| Some(1));
             (text.matches("partition=").count(), left_out(&image))
         };

@@ -9,7 +9,8 @@ pub fn lags(quorum: &QuorumDescription, out: &mut Series<'_>) {
     let all = voters.chain(quorum.observers.iter().map(|state| ("observer", state)));
     let end = all.clone().map(|(_, state)| state.log_end.0).max().unwrap_or(0);
     for (role, state) in all {
-        let (id, directory) = (state.replica.id.0.to_string(), state.replica.directory.to_string());
+        let id = state.replica.id.0.to_string();
+        let directory = state.replica.directory.to_string();
         out.put(&[&id, &directory, role], end - state.log_end.0.max(0));
     }
 }

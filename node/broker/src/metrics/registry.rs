@@ -21,7 +21,8 @@ pub struct OfRegistry {
 impl OfRegistry {
     /// Must be called on the shard of the follower.
     pub fn look(broker: &Broker) -> Self {
-        let (state, table) = (broker.registry(), registry::table(broker));
+        let state = broker.registry();
+        let table = registry::table(broker);
         let is_caught_up = table.is_some() && !state.shared.is_failing.load(Relaxed);
         Self {
             responses: state.shared.responses().clone(),

@@ -11,7 +11,8 @@ impl Scrape {
     /// One stage of each kind of request. As in Kafka, fetches count a second time, together.
     pub fn stage_times(&self, out: &mut Series<'_>, stage: Stage) {
         let mut put = |name: &str, requests: &[Timed]| {
-            let (mut count, mut recent) = (0, Histogram::default());
+            let mut count = 0;
+            let mut recent = Histogram::default();
             for (of_shard, times) in
                 self.shards.iter().map(|it| it.stages.times.of(requests, stage))
             {

@@ -99,7 +99,8 @@ impl<'a> Series<'a> {
         let metric = self.metric;
         assert_eq!(labels.len(), metric.labels.len(), "labels of {}", metric.name);
         if !std::mem::replace(&mut self.begun, true) {
-            let (name, kind) = (metric.name, metric.kind.name());
+            let name = metric.name;
+            let kind = metric.kind.name();
             writeln!(self.text, "# HELP {name} {}\n# TYPE {name} {kind}", metric.help)
                 .expect(TEXT_GROWS);
         }
@@ -166,7 +167,8 @@ mod tests {
     fn the_buckets_of_a_histogram_add_up() {
         static WAIT: Family =
             Family { name: "wait", kind: Kind::Histogram, labels: &[], help: "How long." };
-        let (mut text, mut times) = (String::new(), Histogram::default());
+        let mut text = String::new();
+        let mut times = Histogram::default();
         times.record(500_000);
         times.record(20_000_000_000);
         Series::new(&WAIT, &mut text).histogram(&[], &times);

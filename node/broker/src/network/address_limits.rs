@@ -70,7 +70,8 @@ impl BrokerAddresses {
         if self.is_looking.replace(true) {
             return;
         }
-        let (brokers, hosts) = (Rc::clone(self), hosts());
+        let brokers = Rc::clone(self);
+        let hosts = hosts();
         spawn(async move {
             brokers.found.borrow_mut().retain(|id, _| hosts.contains_key(id));
             for (id, host) in hosts {

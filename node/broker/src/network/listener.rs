@@ -49,7 +49,8 @@ pub struct Bound {
 /// Binds the listeners for clients and for controllers. `advertised.listeners` gives the address that clients
 /// are told. Clients are refused until this node serves them, as in Kafka, so that they go to another broker.
 pub async fn bind(config: &Config) -> anyhow::Result<(Vec<Bound>, Vec<ListenerPlan>)> {
-    let (mut listeners, mut plans) = (Vec::new(), Vec::new());
+    let mut listeners = Vec::new();
+    let mut plans = Vec::new();
     let options = socket_options(config);
     let clients = config.listeners.iter().map(|wanted| (wanted, false));
     let controllers = config.controller_listeners.iter().map(|wanted| (wanted, true));
@@ -76,7 +77,8 @@ pub async fn bind(config: &Config) -> anyhow::Result<(Vec<Bound>, Vec<ListenerPl
         };
         let port = if told.port == 0 { bound.port() } else { told.port };
         let advertised = Endpoint { host, port };
-        let (protocol, logins) = (config.protocol_of(name), Logins::of_listener(config, name)?);
+        let protocol = config.protocol_of(name);
+        let logins = Logins::of_listener(config, name)?;
         let name = name.clone().leak();
         plans.push(ListenerPlan { name, protocol, for_controllers, bound, advertised });
         listeners.push(Bound { socket: listener, logins });
@@ -150,7 +152,8 @@ fn preferred(addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> 
 /// Accepts connections on `listener` until the node stops.
 pub async fn accept(broker: Rc<Broker>, listener: Bound, plan: ListenerPlan) {
     let counts = &broker.connections.counts;
-    let (for_controllers, room) = (plan.for_controllers, room(plan.for_controllers));
+    let for_controllers = plan.for_controllers;
+    let room = room(plan.for_controllers);
     // As with Kafka's `ConnectionQuotas.protectedListener`, clients at their limit do not lock out brokers.
     let is_protected = plan.name == broker.node.config.inter_broker_listener
         && broker.node.listeners.iter().any(|it| !it.for_controllers && it.name != plan.name);

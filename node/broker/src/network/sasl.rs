@@ -128,7 +128,8 @@ pub async fn log_in(
         return Err(why.into());
     }
     let who = login(state).who().expect("the client has logged in").clone();
-    (state.client.principal, state.client.is_delegated) = (who.principal, who.is_delegated);
+    state.client.principal = who.principal;
+    state.client.is_delegated = who.is_delegated;
     state.client.set_claims(who.claims);
     let mechanism = login(state).mechanism().unwrap_or_default();
     broker.security.audit.login(&state.client, mechanism);
@@ -264,7 +265,8 @@ async fn answer(
     }
     let request = wire::decode(frame)?;
     state.client.asks(&request.header);
-    let (reply_to, version) = (request.header.reply_to(), request.header.version);
+    let reply_to = request.header.reply_to();
+    let version = request.header.version;
     match request.body {
         RequestBody::SaslHandshake(handshake) => {
             let login = login(state);

@@ -39,7 +39,8 @@ pub async fn install(shard: &Rc<Shard>, loaded: &Loaded) {
 
 /// Keeps the settings up to date until the node stops. `asked` is set by SIGHUP.
 pub async fn keep(shard: Rc<Shard>, asked: Arc<AtomicBool>) {
-    let (mut looked, mut warned) = (now(), None);
+    let mut looked = now();
+    let mut warned = None;
     let mut seen = shard.security.tls.loaded.borrow().files.clone();
     while shard.life.stage() < Stage::Stopping {
         if warned.is_none_or(|at| now().since(at) >= WARN) {
@@ -147,8 +148,8 @@ fn check(config: &Config, listeners: &[ListenerPlan], old: &Loaded, new: &mut Lo
                 .listener_text(listener, key)
                 .is_some_and(|text| text.eq_ignore_ascii_case("true"))
         };
-        let (subject, others) =
-            (is_allowed("ssl.allow.dn.changes"), is_allowed("ssl.allow.san.changes"));
+        let subject = is_allowed("ssl.allow.dn.changes");
+        let others = is_allowed("ssl.allow.san.changes");
         if let Err(why) = before.tls.names.check_new(&entrance.tls.names, subject, others) {
             failures.insert(listener.clone(), format!("listener {listener}: {why}"));
         }
@@ -160,14 +161,16 @@ fn check(config: &Config, listeners: &[ListenerPlan], old: &Loaded, new: &mut Lo
         }
     }
     let host_of = |name: &str| ListenerPlan::advertised_host(listeners, name);
-    let (known, doubts) = (old.doubts(config, host_of), new.doubts(config, host_of));
+    let known = old.doubts(config, host_of);
+    let doubts = new.doubts(config, host_of);
     failures.extend(doubts.into_iter().filter(|(listener, _)| !known.contains_key(listener)));
     new.failures.extend(failures);
 }
 
 fn warn_of_ends(loaded: &Loaded) {
     for entrance in &loaded.entrances {
-        let (listener, days) = (&entrance.listener, days_until(entrance.tls.certificate_ends));
+        let listener = &entrance.listener;
+        let days = days_until(entrance.tls.certificate_ends);
         if days < 0 {
             error!(listener, "the certificate has expired: clients refuse this node; renew it");
         } else if days < SOON_DAYS {

@@ -78,7 +78,8 @@ pub async fn give(broker: Rc<Broker>, mut left: Vec<Move>) -> Vec<Move> {
     });
     cancel(&broker, &left);
     shares::attach(&broker, of_groups);
-    let (from, mut answers) = (broker.index, Vec::new());
+    let from = broker.index;
+    let mut answers = Vec::new();
     for (to, parcel) in parcels {
         let arrive = move |owner: &Rc<Broker>| {
             take(owner, from, parcel);
@@ -123,7 +124,8 @@ fn await_outcome(shard: &Shard, ack: Ack) -> u64 {
 
 /// Stands in for a produce that waits on shard `to`.
 fn send_outcome(shard: &Rc<Shard>, to: usize, key: u64) -> Ack {
-    let ((ack, acknowledged), shard) = (Ack::stand_in(), Rc::clone(shard));
+    let (ack, acknowledged) = Ack::stand_in();
+    let shard = Rc::clone(shard);
     spawn(async move {
         let outcome: Outcome = acknowledged.await;
         shard.dispatch(to, Box::new(move |it| it.mail.answered(key, Box::new(outcome))));

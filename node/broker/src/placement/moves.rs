@@ -39,7 +39,8 @@ pub async fn perform(broker: &Rc<Broker>, wanted: &[Move]) -> Vec<Move> {
 async fn switch(broker: &Rc<Broker>, moves: &[Move]) -> Vec<Move> {
     let _paused = broker.quorum().pause_images().await;
     let mut table = lasting_owners(broker);
-    let (ids, began): (BTreeSet<_>, _) = (moves.iter().map(|it| it.id).collect(), now());
+    let ids: BTreeSet<_> = moves.iter().map(|it| it.id).collect();
+    let began = now();
     let hold = move |broker: Rc<Broker>| {
         broker.owners.hold(ids.clone());
         // Work that waits for room in a mailbox would reach the old owner too late.
@@ -79,7 +80,8 @@ async fn switch(broker: &Rc<Broker>, moves: &[Move]) -> Vec<Move> {
 /// The table without the topics that are gone for good. A replica that may come back keeps its shard, because only that shard
 /// knows when the old log is deleted and out of its journal.
 fn lasting_owners(shard: &Shard) -> Table {
-    let (mut table, image) = (Table::clone(&shard.owners.table()), shard.view.image());
+    let mut table = Table::clone(&shard.owners.table());
+    let image = shard.view.image();
     table.retain(|id, _| {
         image.topics.with_id(id.topic).is_some() || image.kept.with_id(id.topic).is_some()
     });

@@ -49,7 +49,8 @@ async fn follow_load(broker: Rc<Broker>, shards: Shards) {
             load.busy = load.busy.saturating_sub(busy);
             load.sleeps = load.sleeps.wrapping_sub(sleeps);
         }
-        let (is_large, at) = (planner.partitions() > PLANNED_HERE_MAX, now());
+        let is_large = planner.partitions() > PLANNED_HERE_MAX;
+        let at = now();
         let plan = move || (planner.plan(&loads, at), planner);
         let wanted;
         (wanted, planner) = if is_large { offload(plan).await } else { plan() };
@@ -57,7 +58,8 @@ async fn follow_load(broker: Rc<Broker>, shards: Shards) {
         planner.moved(&moved);
         if !moved.is_empty() && planner.width() != told {
             told = planner.width();
-            let (partitions, took) = (moved.len(), now().since(at));
+            let partitions = moved.len();
+            let took = now().since(at);
             info!(
                 shards = told,
                 partitions,

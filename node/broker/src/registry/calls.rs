@@ -111,7 +111,8 @@ impl Caller<'_> {
         mut decided: Decided,
         is_deletion: bool,
     ) -> Result<Decided, ApiError> {
-        let (broker, mut until) = (self.broker, now().after(WRITE_MAX));
+        let broker = self.broker;
+        let mut until = now().after(WRITE_MAX);
         let _turn = deadline(until, broker.registry().writers.wait()).await.ok_or_else(|| {
             ApiError::timeout("earlier changes are not committed yet, so this one was not tried")
         })?;
@@ -186,7 +187,8 @@ impl Caller<'_> {
 
     /// One attempt. The audit log gets the change if it was made, or may have been.
     async fn append(&self, position: Position, decision: &Decision) -> Result<(), Refusal> {
-        let (mut batch, time) = (BatchBuilder::new(Offset::ZERO), wall_clock());
+        let mut batch = BatchBuilder::new(Offset::ZERO);
+        let time = wall_clock();
         for (key, value) in &decision.records {
             batch.push(time, Some(key), value.as_deref(), &[]);
         }
@@ -222,12 +224,14 @@ impl Caller<'_> {
 
     /// Decides on this shard if that is quick, and else on another thread.
     async fn decide(&mut self, snapshot: Arc<Snapshot>) -> Decided {
-        let (broker, registry) = (self.broker, self.broker.registry());
+        let broker = self.broker;
+        let registry = self.broker.registry();
         let fits = |decision: &Decision| {
             decision.response.body.len() <= OWN_RESPONSE_BYTES || registry.responses.free() > 0
         };
         loop {
-            let (compiled, now_ms) = (follower::compiled(broker), wall_clock().0);
+            let compiled = follower::compiled(broker);
+            let now_ms = wall_clock().0;
             let here = situation(&broker.node, &snapshot, compiled, &self.access, now_ms);
             let outcome = match decide_quickly(&self.call, &here) {
                 Some(outcome) if outcome.as_ref().ok().is_none_or(fits) => outcome,
@@ -247,12 +251,15 @@ impl Caller<'_> {
         &mut self,
         snapshot: Arc<Snapshot>,
     ) -> Result<Decision, Vec<Question>> {
-        let (broker, registry) = (self.broker, self.broker.registry());
+        let broker = self.broker;
+        let registry = self.broker.registry();
         let _turn = registry.costly.wait().await;
         let _room = registry.responses.take(1).await;
-        let (node, compiled) = (Arc::clone(&broker.node), Arc::clone(follower::compiled(broker)));
+        let node = Arc::clone(&broker.node);
+        let compiled = Arc::clone(follower::compiled(broker));
         let access = std::mem::replace(&mut self.access, Access::Answers(BTreeMap::new()));
-        let (call, now_ms) = (Arc::clone(&self.call), wall_clock().0);
+        let call = Arc::clone(&self.call);
+        let now_ms = wall_clock().0;
         let work = move || {
             (decide(&call, &situation(&node, &snapshot, &compiled, &access, now_ms)), access)
         };

@@ -65,7 +65,8 @@ pub async fn serve(broker: Rc<Broker>, entrance: Arc<Entrance>, socket: Connecti
         Some(rules) => Box::pin(peer.identify(&rules, &mut client)).await,
         None => true,
     };
-    let (mut session, mut received) = (Session::default(), Vec::new());
+    let mut session = Session::default();
+    let mut received = Vec::new();
     while is_admitted && peer.exchange(&mut client, &mut session, &mut received).await {}
     peer.wait(FAREWELL_MAX, peer.stream.close()).await;
     connections.count.update(|count| count - 1);
@@ -169,7 +170,8 @@ impl Peer<'_> {
         let call = if body.len() <= OWN_BODY_BYTES {
             Call::parse(method, &head.target, &body, accepts)?
         } else {
-            let (method, target) = (method.to_owned(), head.target.clone());
+            let method = method.to_owned();
+            let target = head.target.clone();
             offload_costly(move || Call::parse(&method, &target, &body, accepts)).await?
         };
         // Any web page could otherwise use the browser's login, or reach a registry on the user's own host.

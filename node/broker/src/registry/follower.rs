@@ -70,7 +70,8 @@ pub async fn catch_up(broker: &Rc<Broker>, until: Instant) -> Result<Arc<Snapsho
 }
 
 async fn await_round(home: Rc<Broker>, until: Instant) -> Result<Arc<Snapshot>, NotCaughtUp> {
-    let (rounds, shared) = (&home.registry().rounds, &home.registry().shared);
+    let rounds = &home.registry().rounds;
+    let shared = &home.registry().shared;
     if !rounds.is_started.replace(true) {
         spawn(Follower::new(&home).run());
     }
@@ -123,12 +124,14 @@ impl Follower {
 
     async fn run(mut self) {
         let broker = Rc::clone(&self.broker);
-        let (rounds, shared) = (&broker.registry().rounds, &broker.registry().shared);
+        let rounds = &broker.registry().rounds;
+        let shared = &broker.registry().shared;
         let is_awaited =
             || rounds.asked.get() > rounds.answered.get() && now() < rounds.awaited_until.get();
         let mut failing_since = None;
         while broker.life.stage() < Stage::Stopping {
-            let (began, asked) = (now(), rounds.asked.get());
+            let began = now();
+            let asked = rounds.asked.get();
             let confirms = is_awaited() || failing_since.is_some();
             match self.round(confirms).await {
                 Ok(()) => {
@@ -199,7 +202,8 @@ impl Follower {
     /// active controller may be older than that, so it takes two.
     async fn await_metadata(&self) -> Result<(), Refusal> {
         let until = now().after(LEADER_CHANGE_MAX);
-        let (mut since, mut responses) = (now(), 0);
+        let mut since = now();
+        let mut responses = 0;
         while topic_id(&self.broker).is_none() && responses < 2 {
             let quorum = self.broker.quorum().replica().filter(|_| now() < until);
             let quorum = quorum.ok_or_else(|| unavailable("no controller answers".to_owned()))?;
@@ -207,7 +211,8 @@ impl Follower {
                 deadline(until, quorum.followed(quorum.committed_end())).await;
                 responses = if now() < until { 2 } else { 0 };
             } else if quorum.has_caught_up_since(since) {
-                (since, responses) = (now(), responses + 1);
+                since = now();
+                responses += 1;
             } else {
                 sleep(METADATA_POLL_INTERVAL).await;
             }
@@ -249,7 +254,8 @@ impl Follower {
             if read.is_gap {
                 self.cursor = Cursor::at(end);
             } else if !read.batches.is_empty() {
-                let (mut table, mut cursor) = (take(&mut self.table), self.cursor);
+                let mut table = take(&mut self.table);
+                let mut cursor = self.cursor;
                 let replay = move || (log::replay(&read, &mut table, &mut cursor), table, cursor);
                 let replayed;
                 (replayed, self.table, self.cursor) = offload(replay).await;
@@ -268,15 +274,16 @@ impl Follower {
     /// Forgets the table. Another thread frees it, because it may be large.
     async fn start_over(&mut self, start: Offset) {
         let old = (take(&mut self.table), self.broker.registry().shared.snapshot().take());
-        (self.cursor, self.has_begun) = (Cursor::at(start), false);
+        self.cursor = Cursor::at(start);
+        self.has_begun = false;
         offload(move || drop(old)).await;
     }
 
     /// Publishes the table, unless nothing has changed.
     fn publish(&self, position: Option<Position>) {
         let shared = &self.broker.registry().shared;
-        let (standing, old) =
-            (topic::standing(&self.broker, &self.table), shared.snapshot().clone());
+        let standing = topic::standing(&self.broker, &self.table);
+        let old = shared.snapshot().clone();
         if old.is_none_or(|old| old.position != position || old.standing != standing) {
             let new =
                 Arc::new(Snapshot { table: Arc::new(self.table.clone()), position, standing });

@@ -46,7 +46,8 @@ pub(super) async fn ask(
     append: Option<(ConditionalAppend, Bytes)>,
 ) -> Offsets {
     let (append, batch) = append.unzip();
-    let (topic, leader_epoch) = (leader.partition.topic, leader.epoch);
+    let topic = leader.partition.topic;
+    let leader_epoch = leader.epoch;
     let asked = RegistryRequest { topic, leader_epoch, append };
     if leader.node == broker.node.id {
         return answer(broker, asked, batch.unwrap_or_default()).await;
@@ -73,7 +74,8 @@ pub(super) async fn ask(
 
 /// Answers as the leader.
 pub async fn answer(broker: &Rc<Broker>, asked: RegistryRequest, batch: Bytes) -> Offsets {
-    let (id, epoch) = (PartitionId { topic: asked.topic, index: 0 }, asked.leader_epoch);
+    let id = PartitionId { topic: asked.topic, index: 0 };
+    let epoch = asked.leader_epoch;
     let settings = broker.view.settings(id.topic)?;
     if *settings.topic != *SCHEMAS_TOPIC {
         return Err(ErrorCode::UnknownTopicId.into());
@@ -82,7 +84,8 @@ pub async fn answer(broker: &Rc<Broker>, asked: RegistryRequest, batch: Bytes) -
         let work = |owner: &Rc<Broker>, id, epoch| committed(Rc::clone(owner), id, epoch);
         return broker.on_owners(vec![(id, epoch)], work).await.remove(0);
     };
-    let (rules, time) = (settings.rules(true), wall_clock());
+    let rules = settings.rules(true);
+    let time = wall_clock();
     let batch = if batch.is_empty() {
         None
     } else {
@@ -157,8 +160,8 @@ fn append(
         partition.append(batch, Origin::Client, Some(Acks::All))?;
         owner.replicas.room.tell(owner.index, owner.store.has_room());
     }
-    let (offsets, until) =
-        (partition.log.log_start()..partition.log.log_end(), now().after(COMMIT_MAX));
+    let offsets = partition.log.log_start()..partition.log.log_end();
+    let until = now().after(COMMIT_MAX);
     let acknowledged = partition.acknowledged(Acks::All, offsets.end, until);
     Ok(async move {
         match deadline(until, acknowledged).await.flatten() {

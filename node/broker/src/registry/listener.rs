@@ -87,7 +87,8 @@ fn entrance(
 impl Port {
     /// Accepts connections until the node stops. Returns the URL of the registry.
     pub fn start(self, broker: &Rc<Broker>) -> anyhow::Result<String> {
-        let (address, plan) = (self.socket.local_addr(), &self.entrance.plan);
+        let address = self.socket.local_addr();
+        let plan = &self.entrance.plan;
         let listens = self.socket.listen();
         listens.with_context(|| format!("cannot listen on {address} for the schema registry"))?;
         let has_tls = plan.protocol.has_tls();
@@ -106,7 +107,8 @@ impl Port {
             match self.socket.accept().await {
                 _ if broker.life.stage() >= Stage::Stopping => return,
                 Ok(socket) => {
-                    let (socket, entrance) = (socket.detach(), Arc::clone(&self.entrance));
+                    let socket = socket.detach();
+                    let entrance = Arc::clone(&self.entrance);
                     let arrive = move |broker: &Rc<Broker>| {
                         spawn(connection::serve(Rc::clone(broker), entrance, socket.attach()));
                     };

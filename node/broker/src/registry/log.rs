@@ -85,7 +85,9 @@ async fn read_here(
     let ConsumerAnswer::Next(next) = partition.consumer_reads(&asked)? else {
         return Err(ErrorCode::OffsetOutOfRange.into());
     };
-    let (log, from, end) = (&partition.log, next.from, next.below);
+    let log = &partition.log;
+    let from = next.from;
+    let end = next.below;
     let mut read = Read {
         batches: Bytes::new(),
         aborted: Vec::new(),
@@ -99,7 +101,8 @@ async fn read_here(
             let aborted = AbortedTransaction::default().with_first_offset(it.first.0);
             aborted.with_producer_id(ProducerId(it.producer.0))
         });
-        (read.aborted, read.batches) = (aborted.collect(), out.joined());
+        read.aborted = aborted.collect();
+        read.batches = out.joined();
         read.is_gap = read.batches.is_empty();
         read.expired_below = log.tombstone_state().expired_below;
         partition.check_epoch(Some(epoch), true)?; // A follower's log may have been truncated during the read.

@@ -89,13 +89,15 @@ async fn verify(
     head: &RequestHead,
     digest: [u8; 32],
 ) -> Result<Found, Refused> {
-    let (basic, token) = (head.basic_login(), head.credentials("bearer"));
+    let basic = head.basic_login();
+    let token = head.credentials("bearer");
     let basic = basic.as_deref().and_then(|login| str::from_utf8(login).ok()?.split_once(':'));
     let why = "the header Authorization fits no mechanism of the listener".to_owned();
     let mut refused = Refused { claimed: None, why };
     let image = broker.view.image();
     for enabled in &logins.mechanisms {
-        let (method, mechanism) = (&enabled.method, enabled.mechanism.name());
+        let method = &enabled.method;
+        let mechanism = enabled.mechanism.name();
         let (first, scram) = match (method, basic, token) {
             (Method::Plain(_), Some((user, password)), _) => {
                 (format!("\0{user}\0{password}").into_bytes(), None)

@@ -40,7 +40,8 @@ pub struct Leader {
 impl Leader {
     /// The leader that this shard knows.
     pub fn of(broker: &Broker, topic: Uuid) -> Result<Self, Refusal> {
-        let (image, partition) = (broker.view.image(), PartitionId { topic, index: 0 });
+        let image = broker.view.image();
+        let partition = PartitionId { topic, index: 0 };
         let leader = image.topics.partition(partition).and_then(|told| {
             let has_registry = features::has_registry(&image.brokers.get(&told.leader)?.features);
             Some(Self { partition, node: told.leader, epoch: told.leader_epoch, has_registry })
@@ -57,7 +58,8 @@ impl Leader {
         versions: RangeInclusive<i16>,
         request: &R,
     ) -> Result<R::Response, Refusal> {
-        let (node, listener) = (self.node, &broker.node.config.inter_broker_listener);
+        let node = self.node;
+        let listener = &broker.node.config.inter_broker_listener;
         let address = broker_address::address(&broker.view.image(), node, listener);
         let address = address
             .ok_or_else(|| unavailable(format!("broker {node} has no listener {listener}")))?;
@@ -115,7 +117,8 @@ pub fn standing(broker: &Broker, table: &Table) -> Standing {
     };
     let config = |key| image.config(&ConfigResource::topic(SCHEMAS_TOPIC), key).unwrap_or_default();
     let state = MirrorState::parse(config(MirrorState::KEY).trim()).unwrap_or(MirrorState::None);
-    let (source, partitions) = (config(MirrorState::SOURCE_KEY), topic.partition_count());
+    let source = config(MirrorState::SOURCE_KEY);
+    let partitions = topic.partition_count();
     let read_only = if !state.is_writable() {
         Some(format!(
             "{SCHEMAS_TOPIC} is a mirror topic, so this registry is read-only. `flowstone mirror promote` makes it writable."

@@ -39,7 +39,8 @@ pub async fn validate(
 ) -> Findings {
     let window = window_bytes(&batch) as u64;
     let mut check = BatchCheck::new(topic, validation, batch);
-    let (table, compiled) = (table(broker).unwrap_or_default(), Arc::clone(compiled(broker)));
+    let table = table(broker).unwrap_or_default();
+    let compiled = Arc::clone(compiled(broker));
     let mut schemas = Schemas { table, is_current: false, compiled };
     let mut result = run(&mut check, &schemas, Place::Shard);
     let unfinished = loop {
@@ -47,7 +48,8 @@ pub async fn validate(
             Ok(()) => break None,
             Err(Stop::UnknownSchema) => match newer_table(broker, validation).await {
                 Ok(table) => {
-                    (schemas.table, schemas.is_current) = (table, true);
+                    schemas.table = table;
+                    schemas.is_current = true;
                     result = run(&mut check, &schemas, Place::Shard);
                 }
                 // NOT_ENOUGH_REPLICAS is used because every producer retries after that error.

@@ -59,7 +59,9 @@ pub async fn run(broker: &Rc<Broker>, led: &Rc<Led>) -> Result<Infallible, Refus
         // Until then, another leader may deliver these records again.
         led.until_stored(version).await?;
         // In a task of its own, so that no request is abandoned on a connection that other share partitions use.
-        let (broker, led, (sender, ended)) = (Rc::clone(broker), Rc::clone(led), local::oneshot());
+        let broker = Rc::clone(broker);
+        let led = Rc::clone(led);
+        let (sender, ended) = local::oneshot();
         spawn(async move { drop(sender.send(write_all(&broker, &led, waiting).await)) });
         ended.await.expect("a task runs to its end")?;
     }
@@ -71,7 +73,8 @@ async fn write_all(
     led: &Led,
     mut waiting: Vec<DeadLetters>,
 ) -> Result<(), Refusal> {
-    let (group, mut retries) = (&led.key.group, DeadLetterRetries::default());
+    let group = &led.key.group;
+    let mut retries = DeadLetterRetries::default();
     while let Some(first_offset) = waiting.first().map(|it| it.offsets.start) {
         led.with(|_| ())?;
         led.check_leader()?;
@@ -168,7 +171,8 @@ fn is_lasting(why: &Refusal) -> bool {
 
 /// Checks the dead-letter topic of a group, and creates it if that is allowed.
 async fn destination(broker: &Rc<Broker>, key: &Key) -> Result<Destination, Refusal> {
-    let (config, image) = (broker.view.config(), broker.view.image());
+    let config = broker.view.config();
+    let image = broker.view.image();
     let group = GroupSettings::of(&config, &image, &key.group);
     let name = group.dead_letter_topic();
     let topic = image.topics.named(name);
@@ -211,7 +215,8 @@ async fn build(
     to: &Destination,
     retries: &DeadLetterRetries,
 ) -> Result<DeadLetterBatch, Refusal> {
-    let (from, log_start) = (waiting[0].offsets.start, led.partition.log.log_start().0);
+    let from = waiting[0].offsets.start;
+    let log_start = led.partition.log.log_start().0;
     let memory = &shard.connections.memory;
     let (originals, end, _held) = if !to.copies_records {
         (Bytes::new(), i64::MAX, None)
@@ -233,6 +238,8 @@ async fn build(
         originals,
         end,
     };
-    let (waiting, bytes_max, time) = (waiting.to_vec(), to.bytes_max, wall_clock());
+    let waiting = waiting.to_vec();
+    let bytes_max = to.bytes_max;
+    let time = wall_clock();
     Ok(offload(move || source.batch(&waiting, bytes_max, time)).await)
 }

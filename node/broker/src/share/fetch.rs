@@ -62,18 +62,22 @@ pub async fn acquire(
     partitions: &[PartitionId],
     connection: &FetchWait,
 ) -> (Found, Held) {
-    let (mut by_owner, mut routed_in) = (Vec::new(), None);
-    let (holder, woken) = (fetch.budget.ask.holder, Rc::new(Notify::new()));
+    let mut by_owner = Vec::new();
+    let mut routed_in = None;
+    let holder = fetch.budget.ask.holder;
+    let woken = Rc::new(Notify::new());
     broker.shares().waiting.borrow_mut().insert(holder, Rc::clone(&woken));
     let budgets = broker.connections.memory.for_responses(false);
-    let (mut memory, mut has_enough) = (budgets.response(), fetch.min_bytes <= 1);
+    let mut memory = budgets.response();
+    let mut has_enough = fetch.min_bytes <= 1;
     let found = loop {
         let next_wake = woken.notified();
         if connection.is_over() {
             break Vec::new();
         }
         if routed_in != Some(broker.owners.generation()) {
-            (by_owner, routed_in) = (route(broker, partitions), Some(broker.owners.generation()));
+            by_owner = route(broker, partitions);
+            routed_in = Some(broker.owners.generation());
         }
         let is_last = now() >= fetch.until;
         let surveyed = (!has_enough && !is_last).then_some(0);
@@ -86,8 +90,10 @@ pub async fn acquire(
                 break;
             }
             let most = memory_for(round.budget.bytes.min(READ_BYTES_MAX * ids.len()));
-            let (allowed, home) = (memory.allow(most), broker.index);
-            let (fetch, ids) = (fetch.clone(), ids.clone());
+            let allowed = memory.allow(most);
+            let home = broker.index;
+            let fetch = fetch.clone();
+            let ids = ids.clone();
             let visit =
                 move |owner: &Rc<Broker>| visit(Rc::clone(owner), fetch, ids, home, round, allowed);
             let rest;

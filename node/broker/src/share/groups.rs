@@ -73,7 +73,8 @@ pub async fn initialize(
     group: &Text,
     initialize: Initialize,
 ) -> Result<BTreeMap<PartitionId, Outcome>, Refusal> {
-    let (state_epoch, operations) = (initialize.state_epoch, initialize.start_offsets.iter());
+    let state_epoch = initialize.state_epoch;
+    let operations = initialize.start_offsets.iter();
     let operations = operations
         .map(|&(id, start_offset)| (id, Operation::Initialize { state_epoch, start_offset }));
     let outcomes: BTreeMap<_, _> = ask_all(broker, group, operations).await.into_iter().collect();

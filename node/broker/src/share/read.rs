@@ -128,7 +128,8 @@ pub async fn copy(
 ) -> Result<(Bytes, i64, Held), Refusal> {
     let id = ConsumerId::DeadLetters(led.group_hash());
     let reader = Reader::of_leader(id, Isolation::ReadUncommitted);
-    let (room, mut needed) = (Room { bytes, is_empty: true, is_its_turn: true }, memory_for(bytes));
+    let room = Room { bytes, is_empty: true, is_its_turn: true };
+    let mut needed = memory_for(bytes);
     loop {
         let mut memory = budgets.response_with(needed).await;
         let attempt = read_partition(
@@ -183,9 +184,11 @@ fn wanted(led: &Led, offset: i64, bytes: usize) -> Wanted<()> {
 fn list_batches(parts: &[Bytes], aborted: &[AbortedTransaction]) -> (Vec<LogBatch>, Vec<usize>) {
     let first_by_last: BTreeMap<_, _> =
         aborted.iter().map(|it| ((it.producer.0, it.last.0), it.first.0)).collect();
-    let (mut batches, mut positions) = (Vec::new(), vec![0]);
+    let mut batches = Vec::new();
+    let mut positions = vec![0];
     for (batch, header) in headers(parts) {
-        let (producer, offset) = (header.producer_id.0, header.base_offset.0);
+        let producer = header.producer_id.0;
+        let offset = header.base_offset.0;
         let next_abort = first_by_last.range((producer, offset)..=(producer, i64::MAX)).next();
         let is_aborted = header.attributes.is_transactional()
             && next_abort.is_some_and(|(_, first)| *first <= offset);
@@ -224,7 +227,9 @@ mod tests {
             builder.build()
         };
         let log = Bytes::from([batch(0, 7), batch(1, 8), batch(5, 7)].concat());
-        let (first, last, size) = (Offset(0), Offset(4), log.len() / 3);
+        let first = Offset(0);
+        let last = Offset(4);
+        let size = log.len() / 3;
         let aborted =
             [AbortedTransaction { producer: ProducerId(7), first, last, last_stable: last }];
         let want = [(0..1, false), (1..2, true), (5..6, true)];

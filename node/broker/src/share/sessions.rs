@@ -31,7 +31,8 @@ pub async fn open(
         return Ok(());
     }
     let admit = |counter: &Rc<Broker>| {
-        let (shares, most) = (counter.shares(), counter.node.config.settings.share_sessions_max);
+        let shares = counter.shares();
+        let most = counter.node.config.settings.share_sessions_max;
         ready((shares.sessions.get() < most as usize).then(|| {
             shares.sessions.set(shares.sessions.get() + 1);
             add(&shares.opened, 1);

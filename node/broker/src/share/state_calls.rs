@@ -45,7 +45,8 @@ pub async fn prepare(broker: &Rc<Broker>) -> Result<(), Refusal> {
 
 /// Asks the coordinators of this broker. The outcomes have the order of the operations.
 pub async fn ask_here(broker: &Rc<Broker>, operations: Vec<(Key, Operation)>) -> Vec<Outcome> {
-    let (image, count) = (broker.view.image(), operations.len());
+    let image = broker.view.image();
+    let count = operations.len();
     let routed = operations.into_iter().map(|(key, operation)| {
         Some((partition_of(&image, &key.coordinator_key())?, (key, operation)))
     });
@@ -115,12 +116,14 @@ pub async fn ask_all(
 ) -> Vec<(PartitionId, Outcome)> {
     let until = now().after(RETRY_TIME);
     let start = |(partition, operation): (PartitionId, Operation)| {
-        let (broker, key) = (Rc::clone(broker), Key { group: Text::clone(group), partition });
+        let broker = Rc::clone(broker);
+        let key = Key { group: Text::clone(group), partition };
         let (sender, outcome) = local::oneshot();
         spawn(async move { drop(sender.send(ask_until(&broker, &key, &operation, until).await)) });
         (partition, outcome)
     };
-    let (mut operations, mut outcomes) = (operations.into_iter().peekable(), Vec::new());
+    let mut operations = operations.into_iter().peekable();
+    let mut outcomes = Vec::new();
     while operations.peek().is_some() {
         let started: Vec<_> = operations.by_ref().take(TASKS_AT_ONCE).map(start).collect();
         for (partition, outcome) in started {

@@ -40,7 +40,8 @@ impl Log {
 
     /// Proves that the log is whole, and returns its lines.
     fn read(&self) -> (Found, Vec<Value>) {
-        let (mut check, mut lines) = (Check::new(&[]), Vec::new());
+        let mut check = Check::new(&[]);
+        let mut lines = Vec::new();
         for (at, path) in self.files().into_iter().enumerate() {
             if at > 0 {
                 check.next_file();

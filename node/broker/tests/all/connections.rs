@@ -24,7 +24,8 @@ fn an_address_has_its_share_of_connections() {
     let dir = fresh_dir("per-ip");
     let limits = "max.connections.per.ip.overrides=127.0.0.1:2,127.0.0.2:9";
     let mut daemon = Daemon::dev(&dir, &[limits]);
-    let (mut first, mut second) = (daemon.connect(), daemon.connect());
+    let mut first = daemon.connect();
+    let mut second = daemon.connect();
     assert!(is_served(&mut first) && is_served(&mut second));
     assert!(is_closed(&mut daemon.connect()));
     let line = daemon.line(CLOSED);
@@ -64,7 +65,8 @@ fn timing_a_request_that_arrives_slowly_keeps_its_connection() {
 fn at_the_limit_of_all_one_waits_until_another_leaves() {
     let dir = fresh_dir("max-connections");
     let daemon = Daemon::dev(&dir, &["max.connections=2"]);
-    let (mut first, mut second) = (daemon.connect(), daemon.connect());
+    let mut first = daemon.connect();
+    let mut second = daemon.connect();
     assert!(is_served(&mut first) && is_served(&mut second));
     let mut third = daemon.connect();
     third.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
@@ -121,7 +123,8 @@ fn a_listener_at_its_own_limit_leaves_room_for_the_others() {
         "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,APPS:PLAINTEXT,CONTROLLER:PLAINTEXT",
     ];
     let mut daemon = Daemon::dev(&fresh_dir("max-connections-listener"), &set);
-    let (mut other, mut first) = (daemon.connect(), connect(daemon.listener("APPS")));
+    let mut other = daemon.connect();
+    let mut first = connect(daemon.listener("APPS"));
     assert!(is_served(&mut other) && is_served(&mut first));
     let mut second = connect(daemon.listener("APPS"));
     assert_eq!(daemon.line("connection limit reached: new clients wait")["listener"], "APPS");
@@ -194,7 +197,8 @@ fn an_idle_connection_is_closed() {
 fn timing_who_is_idle_is_closed_and_who_is_not_is_kept() {
     let dir = fresh_dir("idle");
     let daemon = Daemon::dev(&dir, &["connections.max.idle.ms=1500"]);
-    let (mut idle, mut busy) = (daemon.connect(), daemon.connect());
+    let mut idle = daemon.connect();
+    let mut busy = daemon.connect();
     let began = Instant::now();
     while began.elapsed() < Duration::from_millis(3500) {
         assert!(is_served(&mut busy));
@@ -356,7 +360,8 @@ fn timing_nor_do_many_small_compressed_batches_of_one_request() {
 fn assert_others_are_served(test: &str, partitions: i32, records: usize, count: usize) {
     let dir = fresh_dir(test);
     let daemon = Daemon::dev(&dir, &[]);
-    let (mut producer, mut other) = (daemon.connect(), daemon.connect());
+    let mut producer = daemon.connect();
+    let mut other = daemon.connect();
     create_topic(&mut producer, "t", partitions);
     let mut lines = String::new();
     for line in 0..count {
@@ -464,7 +469,8 @@ fn metrics_tell_what_clients_wrote_and_read() {
     let daemon = Daemon::dev(&fresh_dir("metrics-values"), &[]);
     let mut client = daemon.connect();
     create_topic(&mut client, "t", 2);
-    let (short, long) = (batch(100), batch(5_000));
+    let short = batch(100);
+    let long = batch(5_000);
     let bytes = (short.len() + 2 * long.len()) as u64;
     produce(&mut client, "t", &[(0, short.clone()), (1, long.clone())]).unwrap();
     produce(&mut client, "t", &[(1, long.clone())]).unwrap();

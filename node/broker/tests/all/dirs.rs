@@ -136,7 +136,8 @@ fn a_directory_that_fails_is_told_offline_and_the_other_goes_on() {
 #[test]
 fn the_metadata_log_may_have_a_directory_of_its_own() {
     let dir = fresh_dir("metadata-apart");
-    let (data, metadata) = (dir.join("data"), dir.join("metadata"));
+    let data = dir.join("data");
+    let metadata = dir.join("metadata");
     let apart = format!("metadata.log.dir={}", metadata.display());
     let is_metadata_log = |name: &str| name == "__cluster_metadata-0";
     let folders = |dir: &Path| -> Vec<String> {

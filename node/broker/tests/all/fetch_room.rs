@@ -86,8 +86,8 @@ fn no_response_is_empty_because_other_consumers_are_slow() {
         for (min_bytes, from) in
             [(0, &from[..]), (1, &from[..]), (1, &from[..1]), (1000, &from[..1])]
         {
-            let (fetch, mut client) =
-                (Fetch { max_wait_ms: 0, min_bytes, from, ..fetch }, daemon.connect());
+            let fetch = Fetch { max_wait_ms: 0, min_bytes, from, ..fetch };
+            let mut client = daemon.connect();
             scope.spawn(move || assert!(fetch.ask(&mut client)[0].bytes > 1000 * KIB));
         }
     });
@@ -96,7 +96,8 @@ fn no_response_is_empty_because_other_consumers_are_slow() {
 #[test]
 fn timing_small_batches_and_errors_do_not_wait_behind_large_responses() {
     let daemon = with_one_batch_on_disk(&fresh_dir("memory-small-beside-large"));
-    let ((fetch, _deaf), mut client) = (use_up_response_memory(&daemon), daemon.connect());
+    let (fetch, _deaf) = use_up_response_memory(&daemon);
+    let mut client = daemon.connect();
     produce(&mut client, "t", &[(0, batch(KIB))]).unwrap();
     assert_within(PAUSE, || {
         let fetched = Fetch { from: &[("t", 0, 1), ("t", 0, 99)], ..fetch }.ask(&mut client);
@@ -122,7 +123,8 @@ fn timing_a_large_request_behind_a_waiting_fetch_holds_up_nobody() {
     const PARTITIONS: i32 = 12;
     let dir = fresh_dir("memory-no-room-request-behind");
     let daemon = Daemon::dev(&dir, &[LEAST_MEMORY]);
-    let (mut client, mut pausing) = (daemon.connect(), daemon.connect());
+    let mut client = daemon.connect();
+    let mut pausing = daemon.connect();
     create_topic(&mut client, "t", PARTITIONS);
     let large: Vec<_> = (0..PARTITIONS).map(|partition| (partition, batch(MIB - 100))).collect();
     let behind = frame(PRODUCE, 3, &produce_body("none", &large));

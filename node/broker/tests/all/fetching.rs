@@ -184,7 +184,8 @@ fn timing_a_full_response_costs_no_more_with_many_partitions_behind_it() {
         let fetch = Fetch { from: &from, max_bytes, partition_bytes: 15 << 10, ..Fetch::default() };
         (0..5).map(|_| took(|| fetch.ask(&mut client)).0).min().unwrap()
     };
-    let (one, some) = (fastest(1), fastest(25 << 10));
+    let one = fastest(1);
+    let some = fastest(25 << 10);
     assert!(some < one * 5, "{some:?}, and {one:?} for a single batch");
 }
 

@@ -89,7 +89,8 @@ fn timing_a_pause_of_the_process_ends_no_session() {
     let daemon = Daemon::dev(&fresh_dir("pause"), &set);
     let mut members = Vec::new();
     for group in 0..10 {
-        let (group, mut stream) = (format!("g{group}"), daemon.connect());
+        let group = format!("g{group}");
+        let mut stream = daemon.connect();
         find_coordinator(&mut stream, &group);
         let member = join_alone(&mut stream, &group, SESSION_MS);
         let place = Body::default().text(&group).int(1).text(&member);
@@ -168,7 +169,8 @@ fn the_log_of_offsets_stays_short_and_loses_none() {
         assert_eq!(code(&answer), 0);
     }
     // 48 MB of commits; what counts is 120 KB.
-    let (log, until) = (data.join("__consumer_offsets-0"), Instant::now() + PATIENCE);
+    let log = data.join("__consumer_offsets-0");
+    let until = Instant::now() + PATIENCE;
     while bytes_of(&log) > 12 << 20 {
         assert!(Instant::now() < until, "{} bytes are left", bytes_of(&log));
         sleep(Duration::from_millis(100));
@@ -284,7 +286,8 @@ fn of_too_many_groups_only_those_with_members_have_series() {
 #[test]
 fn lag_includes_partitions_of_other_brokers() {
     const PRODUCE: i16 = 0;
-    let (dir, other) = (fresh_dir("lag-coordinator"), fresh_dir("lag-other"));
+    let dir = fresh_dir("lag-coordinator");
+    let other = fresh_dir("lag-other");
     let first = Daemon::dev(&dir, &["offsets.topic.num.partitions=1"]);
     let mut stream = first.connect();
     find_coordinator(&mut stream, "g");

@@ -88,7 +88,8 @@ fn a_broker_logs_a_failed_lookup_and_a_failed_handshake() {
 /// It has kept its metadata through a restore of the controllers. It can register, but it follows no leader of an older epoch.
 #[test]
 fn a_broker_with_newer_metadata_than_the_controllers_ends() {
-    let (mut first, dir) = (Daemon::dev(&fresh_dir("newer-first"), &[]), fresh_dir("newer-second"));
+    let mut first = Daemon::dev(&fresh_dir("newer-first"), &[]);
+    let dir = fresh_dir("newer-second");
     Daemon::start(broker(&mut first, &dir, 2, None, "")).end_by(Signal::TERM);
     let state = dir.join("data/__cluster_metadata-0/quorum-state");
     let text = std::fs::read_to_string(&state).unwrap();

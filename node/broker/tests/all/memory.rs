@@ -56,12 +56,15 @@ fn read_after_parking(daemon: &Daemon, clients: Vec<TcpStream>) {
     // The daemon closes a parked response after 30 s in which no byte moves, and a busy machine can take longer.
     const SIP_EVERY: Duration = Duration::from_secs(10);
     let (began, all_began) = mpsc::channel();
-    let (mut resumes, mut readers) = (Vec::new(), Vec::new());
+    let mut resumes = Vec::new();
+    let mut readers = Vec::new();
     for mut client in clients {
-        let ((resume, resumed), began) = (mpsc::channel::<()>(), began.clone());
+        let (resume, resumed) = mpsc::channel::<()>();
+        let began = began.clone();
         resumes.push(resume);
         readers.push(thread::spawn(move || {
-            let (mut size, mut response) = ([0; 4], Vec::new());
+            let mut size = [0; 4];
+            let mut response = Vec::new();
             client.read_exact(&mut size).unwrap();
             began.send(()).unwrap();
             drop(began);
@@ -303,7 +306,8 @@ fn unread_responses_from_the_tail_give_way_to_other_consumers() {
     const CONSUMERS: usize = 20;
     let dir = fresh_dir("memory-unread-tail");
     let daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
-    let (mut client, large) = (daemon.connect(), [(0, batch(MIB - 100))]);
+    let mut client = daemon.connect();
+    let large = [(0, batch(MIB - 100))];
     create_topic(&mut client, "t", 3);
     produce(&mut client, "t", &large).unwrap();
     let deaf = leave_unread(&daemon, CONSUMERS, Fetch { from: &[("t", 0, 0)], ..Fetch::default() });
@@ -391,7 +395,8 @@ fn timing_who_reads_nothing_does_not_keep_the_memory_for_requests() {
 fn produce_beside_a_client_that_hangs(limit: Duration) {
     let dir = fresh_dir("memory-unread-requests");
     let daemon = Daemon::dev(&dir, &[LEAST_MEMORY, "socket.send.buffer.bytes=16384"]);
-    let (mut client, mut hung) = (daemon.connect(), daemon.connect());
+    let mut client = daemon.connect();
+    let mut hung = daemon.connect();
     create_topic(&mut client, "t", 12);
     let large: Vec<_> = (0..12).map(|partition| (partition, batch(MIB - 100))).collect();
     for _ in 0..2 {

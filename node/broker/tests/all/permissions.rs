@@ -48,7 +48,8 @@ impl Connection {
 
     /// The response, as text.
     fn ask(&mut self, body: Body) -> String {
-        let (api, version) = (body.api(), version(&body));
+        let api = body.api();
+        let version = version(&body);
         let client_id = Some(StrBytes::from_static_str("test"));
         let header = RequestHeader { api, version, correlation_id: 1, client_id };
         let frame = Request { header, body }.encode().unwrap();
@@ -239,7 +240,9 @@ fn share_state_request(api: Api) -> Body {
 
 /// A request that needs the permission with this `when`. `topic_of_round` is a new name in each round.
 fn request(api: Api, when: &str, topic_of_round: &str) -> Body {
-    let (name, group, t) = (topic_name("t"), GroupId(string("g")), || string("t"));
+    let name = topic_name("t");
+    let group = GroupId(string("g"));
+    let t = || string("t");
     let resource = |kind: &str| match kind {
         "topics" => (2, "t"),
         "groups" => (32, "g"),
@@ -678,7 +681,8 @@ fn each_api_asks_a_policy_for_the_permissions_of_its_row() {
     let granted = Granted::default();
     let known = Arc::clone(&granted);
     let url = opa::serve(move |input| {
-        let (asked, pattern) = (&input["action"]["operation"], &input["action"]["resourcePattern"]);
+        let asked = &input["action"]["operation"];
+        let pattern = &input["action"]["resourcePattern"];
         let allows = |(operation, resource, name): &(Op, Resource, String)| {
             let describes = matches!(operation, Op::Read | Op::Write | Op::Delete | Op::Alter);
             (*operation == Op::All

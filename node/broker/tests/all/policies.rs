@@ -180,7 +180,8 @@ fn a_server_gets_the_input_of_the_plugin_once_for_each_question() {
 
 #[test]
 fn a_slow_decision_holds_up_only_its_own_client() {
-    let ((arrives, arrived), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
+    let (arrives, arrived) = mpsc::channel();
+    let (release, released) = mpsc::channel::<()>();
     let released = Mutex::new(released);
     let url = opa::serve(move |input| {
         if name(input) == "slow" {
@@ -223,7 +224,8 @@ fn without_an_answer_the_setting_decides_and_nothing_is_cached() {
             let dir = fresh_dir(&format!("opa-away-{on_error}-{timeout_ms}"));
             Daemon::dev(&dir, &[OPA, &url, &setting, &timeout])
         };
-        let (mut daemon, impatient) = (start(60_000), start(1_000));
+        let mut daemon = start(60_000);
+        let impatient = start(1_000);
         let mut client = daemon.connect();
         let topics = ["conflict", "package", "empty", "proxy", "closed"];
         assert_eq!(
@@ -341,8 +343,8 @@ fn clients_that_go_leave_no_queue_for_the_rego_thread() {
     let path = format!("flowstone.opa.policy.path={}", dir.join("kafka.rego").display());
     let keys = [OPA, &path, "flowstone.opa.timeout.ms=60000"];
     let daemon = Daemon::dev(&dir.join("data"), &keys);
-    let (queries, open) =
-        ("flowstone_opa_queries_total", r#"flowstone_shard_connections{shard="0"}"#);
+    let queries = "flowstone_opa_queries_total";
+    let open = r#"flowstone_shard_connections{shard="0"}"#;
     let before = (daemon.count(queries), daemon.count(open));
     // The group `g`, a session of 10 seconds, and empty fields.
     let join = b"\0\x01g\0\0\x27\x10\0\0\0\0\0\0\0\0";

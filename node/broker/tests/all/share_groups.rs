@@ -178,7 +178,8 @@ fn acknowledgements_and_delivery_counts_survive_a_kill() {
     daemon.wait_for_metric(log_start, |offset| offset > 0.0);
     daemon.end_by(Signal::KILL);
     let daemon = Daemon::dev(&dir, &KEYS);
-    let (mut admin, mut anna) = (daemon.connect(), Consumer::new(&daemon, "anna", topic));
+    let mut admin = daemon.connect();
+    let mut anna = Consumer::new(&daemon, "anna", topic);
     assert_eq!(anna.fetch(9), [(1..=1, 2), (7..=8, 1)]);
 
     // A reset takes effect although a lost member keeps its session.

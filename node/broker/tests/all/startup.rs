@@ -288,14 +288,16 @@ fn assert_same(before: &BTreeMap<PathBuf, Vec<u8>>, after: &BTreeMap<PathBuf, Ve
 #[test]
 fn nodes_on_one_host_share_the_default_of_the_metrics_port() {
     let start = |name: &str| {
-        let (dir, data) = (fresh_dir(name), fresh_dir(&format!("{name}-data")));
+        let dir = fresh_dir(name);
+        let data = fresh_dir(&format!("{name}-data"));
         format_for_static_voters(&data);
         let common = COMMON.replace("flowstone.metrics.listener=127.0.0.1:0\n", "");
         let rest =
             format!("log.dirs={}\ncontroller.quorum.voters=1@127.0.0.1:9093\n", data.display());
         Daemon::start(with_file(&dir, format!("{common}{rest}").as_bytes()))
     };
-    let (first, second) = (start("host-first"), start("host-second"));
+    let first = start("host-first");
+    let second = start("host-second");
     assert_ne!(first.http, second.http);
     assert_eq!(second.lines_with("127.0.0.1:9644 is in use").len(), 1);
     assert_eq!(second.http("GET", "/readyz").0, "HTTP/1.1 200 OK");
@@ -303,7 +305,8 @@ fn nodes_on_one_host_share_the_default_of_the_metrics_port() {
 
 #[test]
 fn static_voters_are_those_of_the_configuration() {
-    let (dir, data) = (fresh_dir("static"), fresh_dir("static-data"));
+    let dir = fresh_dir("static");
+    let data = fresh_dir("static-data");
     format_for_static_voters(&data);
     let voters =
         format!("log.dirs={}\ncontroller.quorum.voters=1@127.0.0.1:9093\n", data.display());
@@ -327,7 +330,8 @@ fn static_voters_are_those_of_the_configuration() {
 /// Or the controller takes the next start for one after a crash, and the broker's replicas are no longer eligible (KIP-966).
 #[test]
 fn a_stop_before_the_registration_keeps_the_epoch_of_the_marker() {
-    let (dir, data) = (fresh_dir("unregistered"), fresh_dir("unregistered-data"));
+    let dir = fresh_dir("unregistered");
+    let data = fresh_dir("unregistered-data");
     format_for_static_voters(&data);
     let marker = r#"{"version":0,"brokerEpoch":12}"#;
     std::fs::write(data.join(CLEAN_SHUTDOWN), marker).unwrap();
@@ -344,7 +348,8 @@ fn a_stop_before_the_registration_keeps_the_epoch_of_the_marker() {
 
 #[test]
 fn a_file_is_read_as_an_editor_saved_it() {
-    let (dir, data) = (fresh_dir("editor"), fresh_dir("editor-data"));
+    let dir = fresh_dir("editor");
+    let data = fresh_dir("editor-data");
     assert_eq!(Daemon::dev(&data, &[]).end_by(Signal::TERM).code(), Some(0));
     let lines = "controller.quorum.bootstrap.servers=127.0.0.1:9093\nmax.request.size=1\nlog.dirs=";
     let text = format!("# Lager \u{fc}d\n{COMMON}{lines}{}\n", data.display());
@@ -460,7 +465,8 @@ fn systemd_is_told_of_the_start_the_stop_and_the_life_between() {
 /// Otherwise `systemctl start` would not return, and the script that starts the other nodes would wait for ever.
 #[test]
 fn a_node_that_waits_for_other_controllers_has_started() {
-    let (dir, data) = (fresh_dir("waits"), fresh_dir("waits-data"));
+    let dir = fresh_dir("waits");
+    let data = fresh_dir("waits-data");
     format_for_static_voters(&data);
     let path = dir.join("notify.socket");
     let socket = UnixDatagram::bind(&path).unwrap();

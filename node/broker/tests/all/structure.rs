@@ -27,7 +27,9 @@ fn modules(dir: &Path, path: &str, found: &mut BTreeMap<String, String>) {
 fn expand(path: &str) -> Vec<String> {
     let Some((before, group)) = path.split_once('{') else { return vec![path.to_owned()] };
     let group = group.strip_suffix('}').expect("a group ends");
-    let (mut depth, mut from, mut all) = (0, 0, Vec::new());
+    let mut depth = 0;
+    let mut from = 0;
+    let mut all = Vec::new();
     for (at, byte) in group.bytes().chain([b',']).enumerate() {
         match byte {
             b'{' => depth += 1,

@@ -325,7 +325,8 @@ fn metrics_need_tls_from_other_hosts_and_the_password() {
         let answer = String::from_utf8(plain).unwrap();
         (answer[9..12].to_owned(), answer.contains(r#"{listener="METRICS"}"#))
     };
-    let (right, wrong) = ("cHJvbWV0aGV1czpvcGVuIHNlc2FtZQ==", "cHJvbWV0aGV1czpvcGVuIHNlc2FtRQ==");
+    let right = "cHJvbWV0aGV1czpvcGVuIHNlc2FtZQ==";
+    let wrong = "cHJvbWV0aGV1czpvcGVuIHNlc2FtRQ==";
     for (has_tls, host, path, login, status) in [
         (true, 9, "/metrics", right, "200"),
         (true, 9, "/metrics", wrong, "401"),

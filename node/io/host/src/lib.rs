@@ -151,7 +151,8 @@ pub fn mount(root: &Root, path: &str) -> Result<Mount, String> {
         let mut fields = line.split(' ');
         let (Some(device), Some(point)) = (fields.nth(2), fields.nth(1)) else { continue };
         let mut fields = line.split_once(" - ").into_iter().flat_map(|(_, rest)| rest.split(' '));
-        let (kind, options) = (fields.next(), fields.nth(1).unwrap_or_default());
+        let kind = fields.next();
+        let options = fields.nth(1).unwrap_or_default();
         let point = unescaped(point);
         let (Some(kind), true) = (kind, resolved.starts_with(&point)) else { continue };
         // Of two mounts at one place, the later hides the earlier.
@@ -188,7 +189,8 @@ fn whole(root: &Root, device: &str) -> String {
 
 /// The names of the drives below a directory, through partitions, RAID, LVM and encryption.
 pub fn drives(root: &Root, dir: &str) -> Result<Vec<String>, String> {
-    let (mut devices, mut drives) = (vec![block_device(root, dir)?], Vec::new());
+    let mut devices = vec![block_device(root, dir)?];
+    let mut drives = Vec::new();
     while let Some(device) = devices.pop() {
         let device = whole(root, &device);
         let below = root.names(&format!("{device}/slaves"));

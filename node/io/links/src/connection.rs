@@ -98,7 +98,8 @@ impl Open {
             Rc::clone(&open.ended),
             Rc::clone(&open.progress),
         ));
-        let (waiting, ended) = (Rc::clone(&open.waiting), Rc::clone(&open.ended));
+        let waiting = Rc::clone(&open.waiting);
+        let ended = Rc::clone(&open.ended);
         spawn(receive(
             open.socket.clone(),
             open.outgoing.clone(),
@@ -285,7 +286,8 @@ mod tests {
         let all = Bytes::from(bodies.iter().flat_map(framed).collect::<Vec<u8>>());
         for step in [7, 1000, 4097, all.len()] {
             let world = World::new(7);
-            let (server, client) = (world.machine("server"), world.machine("client"));
+            let server = world.machine("server");
+            let client = world.machine("client");
             let address = SocketAddr::new(world.address(server), 9093);
             let mut rest = all.clone();
             world.spawn_on(server, async move {
@@ -301,7 +303,8 @@ mod tests {
             world.spawn_on(client, async move {
                 sleep(Duration::from_millis(1)).await;
                 let socket = Stream::plain(connect(address).await.unwrap());
-                let (mut staged, mut frames) = (Bytes::new(), Vec::new());
+                let mut staged = Bytes::new();
+                let mut frames = Vec::new();
                 let progress = Progress::default();
                 while let Ok(frame) = frame(&socket, &mut staged, 10_000, &progress).await {
                     frames.push(frame);

@@ -303,7 +303,8 @@ async fn connect_in_time(
     is_wanted: impl Fn() -> bool,
 ) -> io::Result<flowstone_runtime::Connection> {
     let (done, connected) = oneshot();
-    let (done, mut connected) = (Rc::new(Cell::new(Some(done))), pin!(connected));
+    let done = Rc::new(Cell::new(Some(done)));
+    let mut connected = pin!(connected);
     for _ in 0..SOCKETS_MAX {
         if is_wanted() {
             let done = Rc::clone(&done);

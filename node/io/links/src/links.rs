@@ -14,7 +14,8 @@ pub struct Links {
 impl Links {
     /// Links whose requests have this client id.
     pub fn new(client_id: impl Into<String>, security: &Security) -> Self {
-        let (client_id, security) = (client_id.into(), security.clone());
+        let client_id = client_id.into();
+        let security = security.clone();
         Self { client_id, security, open: RefCell::default() }
     }
 

@@ -117,10 +117,12 @@ mod tests {
         let machine = world.machine("client");
         let (done, outcome) = local::oneshot();
         world.spawn_on(machine, async move {
-            let (lookup, begun) = (Rc::new(Lookup::default()), Rc::new(Cell::new(0)));
+            let lookup = Rc::new(Lookup::default());
+            let begun = Rc::new(Cell::new(0));
             let found = Rc::new(RefCell::new(Vec::new()));
             for attempt in 0..5 {
-                let (lookup, begun) = (Rc::clone(&lookup), Rc::clone(&begun));
+                let lookup = Rc::clone(&lookup);
+                let begun = Rc::clone(&begun);
                 let found = Rc::clone(&found);
                 spawn(async move {
                     let slow = async move {
@@ -173,7 +175,8 @@ mod tests {
         let (done, outcome) = local::oneshot();
         let both: [SocketAddr; 2] = [1, 2].map(|last| ([192, 0, 2, last], 9093).into());
         world.spawn_on(world.machine("client"), async move {
-            let (lookup, found) = (Lookup::default(), || std::future::ready(Ok(both.to_vec())));
+            let lookup = Lookup::default();
+            let found = || std::future::ready(Ok(both.to_vec()));
             lookup.worked(both[1]);
             let first = lookup.address(2, found()).await;
             drop(done.send([first, lookup.address(4, found()).await]));

@@ -126,10 +126,8 @@ impl Origin {
                 let token = self
                     .call("PUT", &format!("{url}/latest/api/token"), &lifetime, Some(Bytes::new()))
                     .await?;
-                let (token, roles) = (
-                    [("X-aws-ec2-metadata-token", &*token)],
-                    format!("{url}/latest/meta-data/iam/security-credentials/"),
-                );
+                let token = [("X-aws-ec2-metadata-token", &*token)];
+                let roles = format!("{url}/latest/meta-data/iam/security-credentials/");
                 let role = self.call("GET", &roles, &token, None).await?;
                 self.call("GET", &format!("{roles}{role}"), &token, None).await?
             }

@@ -32,7 +32,8 @@ pub struct Directory {
 
 impl Directory {
     pub fn new(root: PathBuf, prefix: String, limits: Limits) -> Self {
-        let (threads, drafts) = (Semaphore::new(limits.threads), Semaphore::new(DRAFTS_MAX));
+        let threads = Semaphore::new(limits.threads);
+        let drafts = Semaphore::new(DRAFTS_MAX);
         Self { guard: root.clone(), root, prefix, limits, threads, drafts }
     }
 
@@ -73,8 +74,10 @@ impl Directory {
     ) -> Result<(), E> {
         let permit = self.drafts.try_acquire().ok_or_else(|| self.late(key))?;
         // The shard must not close the file. So a task outlives this call, and drops the last strong reference on a thread.
-        let (owned, threads) = (Arc::new(Mutex::new(None::<Draft>)), self.threads.clone());
-        let (slot, (_running, ended)) = (Arc::downgrade(&owned), oneshot::<()>());
+        let owned = Arc::new(Mutex::new(None::<Draft>));
+        let threads = self.threads.clone();
+        let slot = Arc::downgrade(&owned);
+        let (_running, ended) = oneshot::<()>();
         spawn(async move {
             ended.await;
             let _permits = (permit, threads.acquire().await);
@@ -82,7 +85,8 @@ impl Directory {
         });
         let mut left = length;
         while left > 0 {
-            let (piece, slot) = (next().await?, slot.clone());
+            let piece = next().await?;
+            let slot = slot.clone();
             left =
                 left.checked_sub(piece.len() as u64).expect("the pieces have the announced length");
             let write = move |path: &Path| {
@@ -103,8 +107,10 @@ impl Directory {
 
     pub async fn list(&self, prefix: &str, after: Option<&str>) -> Result<Page, ObjectError> {
         let whole = |key: &str| [&self.prefix, key].concat();
-        let (root, from, after, own) =
-            (self.root.clone(), whole(prefix), whole(after.unwrap_or_default()), self.prefix.len());
+        let root = self.root.clone();
+        let from = whole(prefix);
+        let after = whole(after.unwrap_or_default());
+        let own = self.prefix.len();
         let list = move |_: &Path| {
             let mut objects = Vec::new();
             files::list(&root, &from, &after, &mut objects)?;
@@ -133,14 +139,16 @@ impl Directory {
         if !Path::new(key).components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(ObjectError::Refused(format!("{key:?} is not the name of an object")));
         }
-        let (path, guard) = (self.path(key), self.guard.clone());
+        let path = self.path(key);
+        let guard = self.guard.clone();
         let guarded = move || {
             check(&guard)?;
             let outcome = work(&path);
             check(&guard).and(outcome)
         };
         let call = async {
-            let (permit, (done, outcome)) = (self.threads.acquire().await, oneshot());
+            let permit = self.threads.acquire().await;
+            let (done, outcome) = oneshot();
             spawn(async move { drop((done.send(offload_remote(guarded).await), permit)) });
             outcome.await.expect("a task is never cancelled")
         };

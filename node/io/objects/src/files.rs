@@ -53,7 +53,8 @@ pub fn delete(path: &Path, depth: usize) -> io::Result<()> {
 pub fn list(root: &Path, prefix: &str, after: &str, found: &mut Vec<Object>) -> io::Result<()> {
     let directory = &prefix[..prefix.rfind('/').map_or(0, |at| at + 1)];
     // A directory may have far more than a page. Then only the names up to the file `last` are kept and sorted.
-    let (mut entries, mut last) = (Vec::new(), None::<String>);
+    let mut entries = Vec::new();
+    let mut last = None::<String>;
     for entry in if_exists(fs::read_dir(root.join(directory)))?.into_iter().flatten() {
         let entry = entry?;
         let (Ok(name), Some(kind)) =

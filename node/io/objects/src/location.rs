@@ -122,10 +122,11 @@ impl Location {
     ) -> Result<Self, String> {
         let url = settings.url()?;
         let credentials = settings.origin(variable, is_amazon(&url.address().host))?;
-        let (tls, proxy) = (tls_for(&url, settings.tls.as_ref())?, settings.proxy_for(&url)?);
+        let tls = tls_for(&url, settings.tls.as_ref())?;
+        let proxy = settings.proxy_for(&url)?;
         let BucketSettings { name, prefix, region, write_headers, names, .. } = settings;
-        let (host, path) =
-            (url.authority().to_owned(), url.target().trim_end_matches('/').to_owned());
+        let host = url.authority().to_owned();
+        let path = url.target().trim_end_matches('/').to_owned();
         let bucket = Bucket { host, path, name, prefix, region, write_headers, names };
         let access = BucketAccess { bucket, url, tls, proxy, credentials };
         Ok(Self { place: Place::Bucket(Arc::new(access)), limits: Limits::OF_BROKER })
@@ -137,8 +138,10 @@ impl BucketSettings {
     fn url(&self) -> Result<Url, String> {
         let parse =
             |url: &str| url.parse::<Url>().map_err(|why| format!("{}: {why}", self.names.endpoint));
-        let (server, name) = (parse(&self.endpoint)?, &self.name);
-        let (host, text) = (&server.address().host, server.to_string());
+        let server = parse(&self.endpoint)?;
+        let name = &self.name;
+        let host = &server.address().host;
+        let text = server.to_string();
         let is_virtual = self.virtual_host || (host.starts_with("s3-fips.") && is_amazon(host));
         // An IP address has no subdomains.
         if !is_virtual || host.parse::<std::net::IpAddr>().is_ok() {

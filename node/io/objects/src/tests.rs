@@ -38,7 +38,9 @@ fn with_bucket(
     })
     .unwrap();
     location.limits.part_bytes = PART_BYTES;
-    let (world, bucket, (done, ended)) = (World::new(7), Bucket::new(), local::oneshot());
+    let world = World::new(7);
+    let bucket = Bucket::new();
+    let (done, ended) = local::oneshot();
     world.spawn_on(world.machine("host"), async move {
         spawn(Rc::clone(&bucket).serve(SocketAddr::from(([127, 0, 0, 1], 9000))));
         sleep(SECOND).await;
@@ -276,7 +278,8 @@ fn a_failing_bucket_is_neither_empty_nor_waited_for() {
 fn credentials_of_each_source_are_renewed() {
     let folder = Folder::new("credentials");
     let [file, token] = ["file", "token"].map(|name| folder.0.join(name).display().to_string());
-    let (sts, agent) = (format!("{URL}/sts"), format!("{URL}/agent"));
+    let sts = format!("{URL}/sts");
+    let agent = format!("{URL}/agent");
     fs::write(&token, "to+ken\n").unwrap();
     let sources: [&[(&str, &str)]; 4] = [
         &[("AWS_SHARED_CREDENTIALS_FILE", &file)],
@@ -292,10 +295,11 @@ fn credentials_of_each_source_are_renewed() {
         &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", URL)],
     ];
     for variables in sources {
-        let (newest, is_down, refusals) =
-            (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)), Rc::new(Cell::new(0)));
-        let (file, seen) =
-            (file.clone(), (Rc::clone(&newest), Rc::clone(&is_down), Rc::clone(&refusals)));
+        let newest = Rc::new(Cell::new(0));
+        let is_down = Rc::new(Cell::new(false));
+        let refusals = Rc::new(Cell::new(0));
+        let file = file.clone();
+        let seen = (Rc::clone(&newest), Rc::clone(&is_down), Rc::clone(&refusals));
         let issue = move |key: u32, works: bool| {
             let text =
                 format!("aws_access_key_id=i\naws_secret_access_key=s\naws_session_token={key}");
@@ -306,7 +310,8 @@ fn credentials_of_each_source_are_renewed() {
         issue(1, true);
         with_bucket(variables, async move |store, bucket| {
             bucket.on_request(move |request| {
-                let (key, has) = (seen.0.get().to_string(), |name: &str, value: &str| request.values.get(name).is_some_and(|it| it == value));
+                let key = seen.0.get().to_string();
+                let has = |name: &str, value: &str| request.values.get(name).is_some_and(|it| it == value);
                 let json = format!(r#"{{"AccessKeyId":"i","SecretAccessKey":"s","Token":"{key}"}}"#);
                 let body = match (&*request.method, request.key.trim_start_matches("/latest/meta-data/iam")) {
                     ("DELETE", _) if has("x-amz-security-token", &key) => return None,
@@ -367,8 +372,8 @@ fn nothing_is_written_below_an_empty_mount_point_or_outside_the_store() {
 fn a_hung_directory_takes_only_its_own_threads_and_does_not_delay_the_end() {
     let folder = Folder::new("hung");
     mkfifoat(CWD, folder.0.join("pipe"), Mode::RWXU).unwrap();
-    let (mut hung, other) =
-        (Location::directory(&folder.0, ""), Location::directory(&folder.0, ""));
+    let mut hung = Location::directory(&folder.0, "");
+    let other = Location::directory(&folder.0, "");
     hung.limits.call = Duration::from_millis(1);
     let test = async move {
         let store = ObjectStore::new(&hung);

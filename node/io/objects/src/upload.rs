@@ -64,7 +64,8 @@ impl Bucket {
         let mut refusal = None;
         if length > self.limits.part_bytes && now() >= self.abilities.lacks_parts_until.get() {
             let Err(why) = Box::pin(upload.in_parts(length)).await? else { return Ok(()) };
-            (refusal, upload.cursor) = (Some(why), start);
+            refusal = Some(why);
+            upload.cursor = start;
         }
         let action = if has_trailers { Action::Framed(length) } else { Action::Stream };
         Box::pin(upload.send(action, 1, length)).await??;
@@ -167,7 +168,9 @@ impl<P: Clone, E: From<ObjectError>, F: AsyncFnMut(&mut P) -> Result<Bytes, E>> 
         attempts: u32,
         length: u64,
     ) -> Result<Result<(Outcome, Option<String>), ObjectError>, E> {
-        let (bucket, start, mut framing) = (self.bucket, self.cursor.clone(), None);
+        let bucket = self.bucket;
+        let start = self.cursor.clone();
+        let mut framing = None;
         let retries = Retries { attempts, ..bucket.limits.retries };
         let mut exchange = bucket.exchange(self.key, action, retries);
         let attempt = async |exchange: &mut Exchange<'_>, credentials: &Credentials| {
@@ -186,7 +189,8 @@ impl<P: Clone, E: From<ObjectError>, F: AsyncFnMut(&mut P) -> Result<Bytes, E>> 
         length: u64,
         mut framing: Option<&mut Framing>,
     ) -> Result<Next, E> {
-        let (bucket, cursor) = (self.bucket, &mut self.cursor);
+        let bucket = self.bucket;
+        let cursor = &mut self.cursor;
         let body_bytes = framing.as_ref().map_or(length, |framing| framing.body_bytes());
         let mut begun = bucket.begin(exchange, credentials, body_bytes).await;
         let mut left = length;

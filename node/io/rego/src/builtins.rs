@@ -77,8 +77,8 @@ fn only(mut characters: impl Iterator<Item = char>) -> Option<char> {
 fn cidr_contains(arguments: &[Value]) -> Option<bool> {
     let [Value::String(outer), Value::String(inner)] = arguments else { return None };
     outer.find('/')?;
-    let ((outer, length, width), (inner, inner_length, inner_width)) =
-        (network(outer)?, network(inner)?);
+    let (outer, length, width) = network(outer)?;
+    let (inner, inner_length, inner_width) = network(inner)?;
     let differs = (outer ^ inner).checked_shr(width - length).unwrap_or(0);
     Some(width == inner_width && inner_length >= length && differs == 0)
 }
@@ -117,7 +117,9 @@ fn glob_match(arguments: &[Value]) -> anyhow::Result<Value> {
 fn expression(pattern: &str, delimiters: &str) -> anyhow::Result<String> {
     let one = if delimiters.is_empty() { ".".into() } else { format!("[^{}]", escape(delimiters)) };
     let literal = |c: char| escape(c.encode_utf8(&mut [0; 4]));
-    let (mut out, mut braces, mut in_class) = ("(?s)^(?:".to_owned(), 0_usize, false);
+    let mut out = "(?s)^(?:".to_owned();
+    let mut braces = 0_usize;
+    let mut in_class = false;
     let mut rest = pattern.chars().peekable();
     while let Some(c) = rest.next() {
         let part: String = match c {

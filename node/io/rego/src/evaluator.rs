@@ -37,7 +37,8 @@ struct Worker {
 impl Evaluator {
     /// Reads the policy in a file or a directory, and waits for that. `rule` decides, in `limit` at most.
     pub fn start(path: PathBuf, rule: String, limit: Duration) -> Result<Self, PolicyError> {
-        let ((jobs, waiting), (tell, told)) = (mpsc::channel(), mpsc::channel());
+        let (jobs, waiting) = mpsc::channel();
+        let (tell, told) = mpsc::channel();
         let version = Arc::<AtomicU64>::default();
         let seen = Listing::of(&path);
         let worker = Worker { path, rule, limit, version: Arc::clone(&version), seen };
@@ -75,7 +76,8 @@ impl Worker {
     }
 
     fn serve(mut self, mut policy: Policy, jobs: &Receiver<Job>) {
-        let (mut looked, mut is_changing) = (Instant::now(), false);
+        let mut looked = Instant::now();
+        let mut is_changing = false;
         loop {
             match jobs.recv_timeout(LOOK) {
                 Ok((input, done)) => done(policy.allows(&input)),
@@ -89,7 +91,8 @@ impl Worker {
             // Files are read once they are the same at two looks: a half-written policy may lack its denials.
             let listing = Listing::of(&self.path);
             if listing != self.seen {
-                (self.seen, is_changing) = (listing, true);
+                self.seen = listing;
+                is_changing = true;
             } else if std::mem::take(&mut is_changing) {
                 match self.read() {
                     Ok(new) => {

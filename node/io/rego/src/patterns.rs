@@ -49,7 +49,9 @@ fn split(arguments: &[Value]) -> Outcome {
         return Ok(Value::Undefined);
     };
     // In Go, an empty match at either end of the text makes no empty part.
-    let (mut parts, mut begin, mut end) = (Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut begin = 0;
+    let mut end = 0;
     for found in compile(pattern)?.find_iter(text) {
         end = found.start();
         if found.end() > 0 {
@@ -91,9 +93,11 @@ fn template_match(arguments: &[Value]) -> Outcome {
         return Ok(Value::Undefined);
     };
     let ([start], [end]) = (start.as_bytes(), end.as_bytes()) else { return Ok(Value::Undefined) };
-    let (mut pattern, mut depth) = (String::from("^"), 0_usize);
+    let mut pattern = String::from("^");
+    let mut depth = 0_usize;
     for c in template.chars() {
-        let (opens, closes) = (c == char::from(*start), c == char::from(*end));
+        let opens = c == char::from(*start);
+        let closes = c == char::from(*end);
         match depth {
             0 if opens => pattern.push('('),
             0 if closes => bail!("regex.template_match: the delimiters are not balanced"),

@@ -30,7 +30,10 @@ pub fn sprintf(arguments: &[Value]) -> anyhow::Result<Value> {
 }
 
 fn text(format: &str, values: &[Argument]) -> Option<String> {
-    let (mut out, mut copied, mut next, mut is_numbered) = (String::new(), 0, 0, false);
+    let mut out = String::new();
+    let mut copied = 0;
+    let mut next = 0;
+    let mut is_numbered = false;
     for found in VERB.captures_iter(format) {
         let place = found.get(0).expect("a match").range();
         out += &format[copied..place.start];
@@ -182,7 +185,8 @@ impl<'a> Verb<'a> {
     }
 
     fn real(self, number: f64) -> Option<String> {
-        let (magnitude, places) = (number.abs(), self.precision.unwrap_or(6));
+        let magnitude = number.abs();
+        let places = self.precision.unwrap_or(6);
         let digits = match self.letter {
             "f" | "F" => format!("{magnitude:.places$}"),
             "e" | "E" => with_signed_exponent(&format!("{magnitude:.places$e}"))?,

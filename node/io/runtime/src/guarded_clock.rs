@@ -23,7 +23,8 @@ thread_local! {
 /// The time by which ages are judged. A shard trusts the clock at its first call. Timestamps that are stored come from
 /// [`wall_clock`]: if a jump was right, they would otherwise be old an hour later.
 pub fn guarded_clock() -> Timestamp {
-    let (wall, now) = (wall_clock(), now());
+    let wall = wall_clock();
+    let now = now();
     let before = replace_guard(ClockGuard::default());
     let mut guard = before;
     let time = guard.time(wall, now);

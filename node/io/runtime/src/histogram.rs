@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn quantiles_and_limits_count_the_samples_of_all_parts() {
-        let (mut all, mut slow) = (Histogram::default(), Histogram::default());
+        let mut all = Histogram::default();
+        let mut slow = Histogram::default();
         assert_eq!(all.quantile(0.5), Duration::ZERO);
         (0..98).for_each(|_| all.record(20_000));
         slow.record(1_023_999);

@@ -265,14 +265,17 @@ fn a_disk_that_hangs_takes_no_thread_of_another() {
         return check_success("a_disk_that_hangs_takes_no_thread_of_another");
     }
     probe().unwrap(); // It raises the limit of open files.
-    let (hanging, healthy) = (Folder::new("hanging"), Folder::new("healthy"));
+    let hanging = Folder::new("hanging");
+    let healthy = Folder::new("healthy");
     set_disks([&hanging, &healthy].map(|it| (it.path().to_owned(), DiskTraits::default())).into());
-    let (pipe, file) = (hanging.join("pipe"), healthy.join("file"));
+    let pipe = hanging.join("pipe");
+    let file = healthy.join("file");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     on_one_shard(move || async move {
         let (done, mut all_done) = mailbox(MANY);
         for number in 0..MANY {
-            let (pipe, done) = (pipe.clone(), done.clone());
+            let pipe = pipe.clone();
+            let done = done.clone();
             spawn(async move {
                 if number % 10 == 0 {
                     fs::sync_dir(&pipe).await.unwrap_err();
@@ -302,7 +305,8 @@ fn a_write_with_epoll_passes_slow_calls_on_its_disk() {
     }
     set_io(Io::Epoll);
     let folder = Folder::new("slow-calls");
-    let (pipe, path) = (folder.join("pipe"), folder.join("file"));
+    let pipe = folder.join("pipe");
+    let path = folder.join("file");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     on_one_shard(move || async move {
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
@@ -355,7 +359,9 @@ fn uring_needs_each_of_its_calls() {
 
 /// Has the kernel answer EPERM to this system call of this thread from now on.
 fn forbid(call: libc::c_long) {
-    let (load, jump_if_equal, answer) = (0x20, 0x15, 0x06); // BPF_LD|W|ABS, BPF_JMP|JEQ|K, BPF_RET|K.
+    let load = 0x20;
+    let jump_if_equal = 0x15;
+    let answer = 0x06; // BPF_LD|W|ABS, BPF_JMP|JEQ|K, BPF_RET|K.
     let step = |code, k, jt, jf| libc::sock_filter { code, k, jt, jf };
     let mut steps = [
         step(load, 0, 0, 0), // The number of the call.

@@ -173,7 +173,8 @@ pub mod tests {
     fn who_waits_for_a_turn_is_served_and_who_has_left_costs_nothing() {
         let (tls, to_server) = sides();
         let world = World::new(1);
-        let (server, client) = (world.machine("server"), world.machine("client"));
+        let server = world.machine("server");
+        let client = world.machine("client");
         let address = SocketAddr::new(world.address(server), 9093);
         let (done, outcome) = local::oneshot();
         world.spawn_on(server, async move {
@@ -182,7 +183,8 @@ pub mod tests {
             let held = [turns.all.acquire().await, turns.all.acquire().await];
             let mut ends = Vec::new();
             for _ in 0..2 {
-                let (socket, turns) = (listener.accept().await.unwrap(), Rc::clone(&turns));
+                let socket = listener.accept().await.unwrap();
+                let turns = Rc::clone(&turns);
                 let (said, end) = local::oneshot();
                 let tls = Secured::new(tls.accept());
                 spawn(async move { drop(said.send(perform(&socket, &tls, &turns).await)) });

@@ -13,7 +13,8 @@ pub async fn within<T>(
     socket: &Connection,
     task: impl Future<Output = T>,
 ) -> (T, bool) {
-    let (mut task, mut alarm) = (pin!(task), pin!(sleep(limit)));
+    let mut task = pin!(task);
+    let mut alarm = pin!(sleep(limit));
     let mut is_late = false;
     poll_fn(|context| {
         if let Poll::Ready(value) = task.as_mut().poll(context) {

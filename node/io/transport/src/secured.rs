@@ -94,7 +94,8 @@ impl Secured {
         let had = buffer.len();
         let outcome = loop {
             let filled = self.fill(&mut buffer, upto);
-            let (got, room) = (buffer.len() - had, upto - buffer.len());
+            let got = buffer.len() - had;
+            let room = upto - buffer.len();
             // What has come is taken together, while whole records fit.
             let goes_on = socket.has_more() && room >= RECORD_BYTES_MAX;
             if filled.is_err() || got > 0 && !goes_on {
@@ -104,7 +105,8 @@ impl Secured {
                 self.pull(socket, room).await
             } else {
                 // A connection that waits holds only one buffer.
-                let (staged, capacity) = (buffer.to_vec(), buffer.capacity());
+                let staged = buffer.to_vec();
+                let capacity = buffer.capacity();
                 drop(buffer);
                 let received = self.pull(socket, 0).await;
                 buffer = Buffer::with_capacity(capacity);
@@ -186,7 +188,8 @@ impl Secured {
 
 /// Encrypts the next piece of `parts`, and removes it from them.
 fn encrypt(session: &mut Session, parts: &mut VecDeque<Bytes>) -> io::Result<Bytes> {
-    let (mut piece, mut bytes) = (Vec::new(), 0);
+    let mut piece = Vec::new();
+    let mut bytes = 0;
     while bytes < PIECE_BYTES
         && let Some(part) = parts.front_mut()
     {
@@ -234,7 +237,8 @@ mod tests {
             let all: Bytes = (0..2_000_000_u32).map(|at| (at % 251) as u8).collect();
             let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
             let to_server = connect(listener.local_addr()).await.unwrap();
-            let (socket, mut unsent) = (to_server.clone(), all.clone());
+            let socket = to_server.clone();
+            let mut unsent = all.clone();
             spawn(async move {
                 let tls = Secured::new(client.connect("localhost").unwrap());
                 perform(&socket, &tls, &Turns::default()).await.unwrap();
@@ -244,7 +248,8 @@ mod tests {
                 tls.with_session(Session::close);
                 tls.send(&socket, vec![Bytes::new()]).await.unwrap();
             });
-            let (socket, tls) = (listener.accept().await.unwrap(), Secured::new(server.accept()));
+            let socket = listener.accept().await.unwrap();
+            let tls = Secured::new(server.accept());
             perform(&socket, &tls, &Turns::default()).await.unwrap();
             let mut got = Vec::new();
             for (turn, size) in SIZES.into_iter().cycle().enumerate() {

@@ -47,7 +47,8 @@ where
     let tls = with(&[&[KEYSTORE], more].concat(), |settings| ServerTls::new(settings, "")).unwrap();
     let world = World::new(seed);
     world.set_net_faults(NetFaults { split: 0.5, slow: 0.05, ..NetFaults::default() });
-    let (server, client) = (world.machine("server"), world.machine("client"));
+    let server = world.machine("server");
+    let client = world.machine("client");
     let address = SocketAddr::new(world.address(server), 9093);
     let (done, outcome) = local::oneshot();
     world.spawn_on(server, async move {
@@ -241,7 +242,8 @@ fn an_interrupted_send_and_an_interrupted_receive_go_on() {
         let stream = open(socket, &client_tls(&[])).await.unwrap();
         sleep(Duration::from_secs(5)).await;
         interrupt_often(stream.clone());
-        let (mut buffer, mut interruptions) = (Buffer::with_capacity(BYTES), 0);
+        let mut buffer = Buffer::with_capacity(BYTES);
+        let mut interruptions = 0;
         while buffer.len() < BYTES {
             let received;
             (received, buffer) = stream.recv_exact(buffer, BYTES).await;

@@ -413,7 +413,8 @@ impl<N: Network> Cluster<N> {
             let group = OffsetFetchRequestGroup::default().with_group_id(id).with_topics(None);
             OffsetFetchRequest::default().with_groups(vec![group])
         });
-        let (response, what) = (response.await?, || format!("offsets of group {group}"));
+        let response = response.await?;
+        let what = || format!("offsets of group {group}");
         check(what, response.groups.first().map_or(response.error_code, |it| it.error_code), None)?;
         let mut offsets = GroupOffsets::new();
         // The old and the new form of the response have the same fields in different types.

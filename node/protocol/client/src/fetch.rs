@@ -87,7 +87,8 @@ impl Fetcher {
         }
         let leaders = topic.by_leader(if led.is_empty() { &partitions } else { &led })?;
         let max_wait = max_wait / leaders.len().max(1) as u32; // One leader after another.
-        let (mut all, before) = (Vec::new(), self.positions.clone());
+        let mut all = Vec::new();
+        let before = self.positions.clone();
         for (leader, indices) in leaders {
             let response = cluster.call(leader, |version| {
                 request(version, &topic, &indices, &self.positions, max_wait)
@@ -227,7 +228,9 @@ fn decode(
     bytes_max: usize,
     mut aborted: AbortedTransactions,
 ) -> Result<(Vec<Record>, i64), BatchError> {
-    let (mut all, mut next, mut held) = (Vec::new(), from, 0);
+    let mut all = Vec::new();
+    let mut next = from;
+    let mut held = 0;
     for batch in batches(bytes) {
         if held >= bytes_max && next > from {
             break;

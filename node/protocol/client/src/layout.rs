@@ -199,8 +199,8 @@ mod tests {
                 .with_partitions(vec![partition; count])
                 .with_error_code(code as i16)
         };
-        let (here, gone) =
-            (topic("a", 3, ErrorCode::None), topic("b", 0, ErrorCode::UnknownTopicOrPartition));
+        let here = topic("a", 3, ErrorCode::None);
+        let gone = topic("b", 0, ErrorCode::UnknownTopicOrPartition);
         let counts = partition_counts(vec![here.clone(), gone]).unwrap();
         assert_eq!(counts, BTreeMap::from([("a".to_owned(), 3)]));
         let hidden = topic("c", 0, ErrorCode::TopicAuthorizationFailed);

@@ -78,7 +78,8 @@ impl<N: Network> Cluster<N> {
             .with_topic_name(topic_name(CLUSTER_METADATA))
             .with_partitions(vec![PartitionData::default()]);
         let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
-        let (response, what) = (self.call_any(|_| request).await?, || "metadata quorum".to_owned());
+        let response = self.call_any(|_| request).await?;
+        let what = || "metadata quorum".to_owned();
         check(what, response.error_code, response.error_message.as_deref())?;
         let mut facts = BTreeSet::new();
         for log in response.topics.iter().flat_map(|it| &it.partitions) {

@@ -59,7 +59,8 @@ impl<S: Socket> Connection<S> {
                 },
             ])
         });
-        let (response, what) = (response.await?, || format!("fetch of {topic}-{index}"));
+        let response = response.await?;
+        let what = || format!("fetch of {topic}-{index}");
         check(what, response.error_code, None)?;
         let data = response.responses.into_iter().flat_map(|it| it.partitions).next();
         let data = data.ok_or_else(|| self.unanswered())?;
@@ -113,7 +114,8 @@ impl<N: Network> Cluster<N> {
         topic: &Topic,
         indices: &[i32],
     ) -> Result<Vec<ProducerState>, Error> {
-        let (name, mut all) = (&topic.name, Vec::new());
+        let name = &topic.name;
+        let mut all = Vec::new();
         for (leader, indices) in topic.by_leader(indices)? {
             let asked =
                 TopicRequest::default().with_name(topic_name(name)).with_partition_indexes(indices);

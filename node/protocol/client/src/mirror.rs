@@ -59,7 +59,8 @@ impl<N: Network> Cluster<N> {
 
     /// The last stable offset of each partition that has an open transaction.
     pub async fn open_transactions(&mut self, topic: &Topic) -> Result<BTreeMap<i32, i64>, Error> {
-        let (name, indices) = (&topic.name, topic.indices());
+        let name = &topic.name;
+        let indices = topic.indices();
         let ends = self.offsets(name, &indices, LATEST).await?;
         let mut stable =
             self.visible_offsets(name, &indices, LATEST, IsolationLevel::ReadCommitted).await?;

@@ -166,7 +166,8 @@ fn authentication_tells_the_session_lifetime_or_the_refusal() {
         let answer = async |message: Bytes| Ok((!message.is_empty()).then(|| message.to_vec()));
         at_once(connection.authenticate("PLAIN", b"first".to_vec(), answer))
     };
-    let (chosen, step) = (SaslHandshakeResponse::default, SaslAuthenticateResponse::default);
+    let chosen = SaslHandshakeResponse::default;
+    let step = SaslAuthenticateResponse::default;
     let again = step().with_auth_bytes("again".into()).into();
     let last = step().with_session_lifetime_ms(5000).into();
     assert_eq!(authenticate(vec![chosen().into(), again, last]), Ok(Some(Duration::from_secs(5))));

@@ -99,10 +99,10 @@ mod tests {
     #[test]
     fn configs_fit_the_version_of_the_target() {
         let old = "message.format.version=2.8 segment.bytes=524288";
-        let (kafka_3, kafka_4) =
-            ("message.format.version segment.bytes", "segment.bytes remote.storage.enable");
-        let (tiered, newer) =
-            ("remote.storage.enable=true", "errors.deadletterqueue.group.enable=false");
+        let kafka_3 = "message.format.version segment.bytes";
+        let kafka_4 = "segment.bytes remote.storage.enable";
+        let tiered = "remote.storage.enable=true";
+        let newer = "errors.deadletterqueue.group.enable=false";
         for (wanted, target, expected, warnings) in [
             (old, kafka_3, old, 0),
             (old, kafka_4, "segment.bytes=1048576", 2),

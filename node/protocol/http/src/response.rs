@@ -174,7 +174,8 @@ impl Parser {
     /// The connection has ended.
     pub fn end(&mut self) -> Result<Response, HttpError> {
         if self.next == Next::BodyToEnd {
-            (self.next, self.closes) = (Next::Nothing, true);
+            self.next = Next::Nothing;
+            self.closes = true;
             return Ok(self.response());
         }
         Err(HttpError::Lost("the server closed it before the end of its response".to_owned()))

@@ -50,7 +50,8 @@ type Result<T> = core::result::Result<T, SyntaxError>;
 /// The same expression in the syntax of `regex`. Fails for the syntax that only `regex` has.
 pub fn translate(pattern: &str, alphabet: Alphabet) -> Result<String> {
     let mut rest = pattern;
-    let (mut out, mut follows_repetition) = (String::new(), false);
+    let mut out = String::new();
+    let mut follows_repetition = false;
     while !rest.is_empty() {
         if let Some(operator) = repetition(&mut rest)? {
             if follows_repetition {

@@ -33,10 +33,8 @@ pub struct Lease {
 impl Lease {
     /// Reads the XML of STS, or the JSON of a container's or an instance's endpoint.
     pub fn parse(body: &[u8], now: Timestamp) -> Option<Self> {
-        let (json, document) = (
-            serde_json::from_slice::<serde_json::Value>(body).unwrap_or_default(),
-            xml::parse(body),
-        );
+        let json = serde_json::from_slice::<serde_json::Value>(body).unwrap_or_default();
+        let document = xml::parse(body);
         let node = document
             .as_ref()
             .and_then(|it| it.descendants().find(|node| node.has_tag_name("Credentials")));

@@ -184,7 +184,8 @@ impl<'a> Exchange<'a> {
     pub fn request(&mut self, credentials: &Credentials, now: Timestamp) -> Signed {
         let Bucket { host, path, prefix, region, .. } = self.bucket;
         let whole = |key: &str| escaped(&format!("{prefix}{key}"));
-        let (method, key) = (self.method, whole(self.key));
+        let method = self.method;
+        let key = whole(self.key);
         let query = match self.action {
             Action::List { token: Some(token), .. } => {
                 format!("continuation-token={}&list-type=2&prefix={key}", escaped(token))
@@ -311,7 +312,8 @@ impl<'a> Exchange<'a> {
             _ if self.is_conditional && status == 412 => return Next::End(Ok(Outcome::Exists)),
             _ if is_unsupported && self.is_conditional => {
                 self.learned.lacks_conditions.set(true);
-                (self.method, self.is_conditional) = ("GET", false);
+                self.method = "GET";
+                self.is_conditional = false;
             }
             _ if is_unsupported && self.has_checksum => {
                 self.learned.lacks_checksums.set(true);

@@ -51,7 +51,8 @@ pub fn sign(
     let scope = [&time[..8], region, "s3", "aws4_request"];
     let secret = format!("AWS4{}", credentials.secret).into_bytes();
     let key = scope.iter().fold(secret, |key, part| hmac_sha256(&key, part.as_bytes()));
-    let (scope, id) = (scope.join("/"), &credentials.id);
+    let scope = scope.join("/");
+    let id = &credentials.id;
     let signed =
         format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", hex(&sha256(canonical.as_bytes())));
     let signature = hex(&hmac_sha256(&key, signed.as_bytes()));

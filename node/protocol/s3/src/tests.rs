@@ -68,7 +68,8 @@ fn only_a_whole_listing_is_taken() {
 
 /// The requests of a creation that gets these statuses, each with its optional headers; and its outcome.
 fn create(learned: &Learned, statuses: &[u16]) -> (String, Option<Outcome>) {
-    let (bucket, mut requests) = (Bucket::default(), Vec::new());
+    let bucket = Bucket::default();
+    let mut requests = Vec::new();
     let mut exchange = Exchange::new(&bucket, learned, RETRIES, "x", Action::Create([0; 32]));
     for &status in statuses {
         let request = exchange.request(&credentials(), Timestamp(0));
@@ -102,7 +103,9 @@ fn a_creation_does_without_the_headers_that_the_server_lacks() {
 
 #[test]
 fn only_the_requested_bytes_count_and_only_s3_says_that_an_object_is_absent() {
-    let (bucket, learned, range) = (Bucket::default(), Learned::default(), 10..20);
+    let bucket = Bucket::default();
+    let learned = Learned::default();
+    let range = 10..20;
     for (status, header, wanted, next) in [
         (206, "Content-Range: bytes 10-19/50", Wanted::Part(0..10), "Object"),
         (206, "Content-Range: bytes 8-31/*", Wanted::Part(2..12), "Object"),
@@ -124,7 +127,8 @@ fn only_the_requested_bytes_count_and_only_s3_says_that_an_object_is_absent() {
 
 #[test]
 fn a_refusal_corrects_the_clock_and_then_renews_the_credentials_once() {
-    let (bucket, learned) = (Bucket::default(), Learned::default());
+    let bucket = Bucket::default();
+    let learned = Learned::default();
     let mut exchange = Exchange::new(&bucket, &learned, RETRIES, "x", Action::Delete);
     let refusal = head(403, "Date: Thu, 01 Jan 1970 01:00:00 GMT");
     for (date, next) in [

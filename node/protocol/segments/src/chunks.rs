@@ -64,7 +64,8 @@ impl Chunks {
 
     /// The smallest span that has the wanted positions, as far as the segment has them.
     pub fn span(&self, wanted: Range<u64>) -> Span {
-        let (size, alignment) = (self.segment_bytes(), self.alignment());
+        let size = self.segment_bytes();
+        let alignment = self.alignment();
         let end = wanted.end.min(size);
         let segment = if wanted.start < end {
             wanted.start - wanted.start % alignment..end.next_multiple_of(alignment).min(size)

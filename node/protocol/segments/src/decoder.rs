@@ -40,7 +40,8 @@ impl Decoder {
             return Err(FormatError::Chunk(span.stored.start));
         }
         let mut zstd = self.chunks.is_compressed().then(Decompressor::default);
-        let (mut out, mut rest) = (Vec::with_capacity(length(&span.segment)), &stored[..]);
+        let mut out = Vec::with_capacity(length(&span.segment));
+        let mut rest = &stored[..];
         for chunk in self.chunks.each(span.segment.clone()) {
             let bytes = rest.split_off(..length(&chunk.stored)).expect("the length was checked");
             let end = out.len() + length(&chunk.segment);
@@ -83,7 +84,8 @@ fn length(range: &Range<u64>) -> usize {
 }
 
 fn check_length(range: &Range<u64>, stored: &[u8]) -> Result<(), FormatError> {
-    let (expected, found) = (range.end - range.start, stored.len() as u64);
+    let expected = range.end - range.start;
+    let found = stored.len() as u64;
     if found == expected { Ok(()) } else { Err(FormatError::Length { expected, found }) }
 }
 

@@ -125,7 +125,8 @@ impl ChunkIndex {
 
     fn read(&self, compressed: bool, encrypted: bool) -> Result<Chunks, FormatError> {
         const SIZES: &str = "its chunk sizes do not match the segment";
-        let (chunk_bytes, segment_bytes) = (self.original_chunk_size, self.original_file_size);
+        let chunk_bytes = self.original_chunk_size;
+        let segment_bytes = self.original_file_size;
         require(chunk_bytes > 0, SIZES)?;
         let bytes = chunk_bytes.min(segment_bytes);
         if (compressed || encrypted) && bytes > CHUNK_BYTES_MAX {
@@ -177,7 +178,8 @@ fn read_sizes(text: &str, count: usize, size_max: u32) -> Option<Vec<u32>> {
     if listed != count || !(1..=4).contains(&width) {
         return None;
     }
-    let (mut ends, mut end) = (Vec::with_capacity(count), 0_u32);
+    let mut ends = Vec::with_capacity(count);
+    let mut end = 0_u32;
     for left in (0..count).rev() {
         let size = if left == 0 { number(4) } else { number(width)?.checked_add(base) };
         end = end.checked_add(size.filter(|size| (1..=size_max).contains(size))?)?;
@@ -262,8 +264,9 @@ impl Metadata {
     fn read(&self) -> Result<SegmentMetadata, FormatError> {
         let uuid = |text: &str| text.parse::<Uuid>().map_err(|_| damaged("an id is invalid"));
         let Id { topic_id_partition: partition, id } = &self.remote_log_segment_id;
-        let (start, last, epochs) =
-            (self.start_offset, self.end_offset, &self.segment_leader_epochs);
+        let start = self.start_offset;
+        let last = self.end_offset;
+        let epochs = &self.segment_leader_epochs;
         require((0..=last).contains(&start) && last < i64::MAX, "its offsets are invalid")?;
         require(
             epochs.values().is_sorted() && epochs.values().max().is_some_and(|it| *it <= last + 1),

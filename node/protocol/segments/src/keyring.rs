@@ -69,7 +69,8 @@ impl Keyring {
 
     pub(crate) fn new_key(&self) -> Option<(SegmentKey, WrappedKey)> {
         let pair = self.active.clone()?;
-        let (key, context) = (random(), random::<32>().to_vec());
+        let key = random();
+        let context = random::<32>().to_vec();
         let wrapped = self.pairs[&pair].wrap_key(&key);
         let key = SegmentKey { cipher: AesGcm::new(&key), context: context.clone() };
         Some((key, WrappedKey { pair, wrapped, context }))

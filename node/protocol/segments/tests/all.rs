@@ -77,7 +77,8 @@ fn check(kind: &str, [log, indexes, manifest]: &[Bytes; 3], segment: &Bytes, key
         files(kind)
     );
     for (start, end) in EDGES.into_iter().flat_map(|start| EDGES.map(|end| (start, end))) {
-        let (span, end) = (manifest.chunks.span(start..end), end.min(segment.len() as u64));
+        let span = manifest.chunks.span(start..end);
+        let end = end.min(segment.len() as u64);
         assert!(start >= end || (span.segment.start <= start && end <= span.segment.end));
         let read = decoder.decode(&span, slice(log, &span.stored));
         assert_eq!(read, Ok(slice(segment, &span.segment)), "{kind} {span:?}");
@@ -190,10 +191,11 @@ fn key_files_are_read_as_people_save_them() {
 #[test]
 fn damaged_chunks_are_errors() {
     for kind in &KINDS[1..] {
-        let (manifest, mut log) = (manifest(kind), golden(kind, Part::Log).to_vec());
+        let manifest = manifest(kind);
+        let mut log = golden(kind, Part::Log).to_vec();
         let decoder = Decoder::new(&manifest, &keyring_of(kind)).unwrap();
-        let (all, second) =
-            (manifest.chunks.span(0..u64::MAX), manifest.chunks.span(9000..9001).stored.start);
+        let all = manifest.chunks.span(0..u64::MAX);
+        let second = manifest.chunks.span(9000..9001).stored.start;
         assert!(matches!(
             decoder.decode(&all, log[1..].to_vec().into()),
             Err(FormatError::Length { .. })

@@ -72,12 +72,14 @@ impl Instance {
         let mut word = || words.next().ok_or("the line is too short");
         let is_request = word()? == "request";
         let api = Api::from_key(word()?.parse()?).ok_or("no API of ours")?;
-        let (version, correlation_id) = (word()?.parse()?, word()?.parse()?);
+        let version = word()?.parse()?;
+        let correlation_id = word()?.parse()?;
         let client_id = match word()?.strip_prefix('=') {
             Some(hex) => Some(StrBytes::from_utf8(bytes(hex)?)?),
             None => None,
         };
-        let (frame, body) = (bytes(word()?)?, bytes(word()?)?);
+        let frame = bytes(word()?)?;
+        let body = bytes(word()?)?;
         let mut writes = Vec::new();
         for write in words {
             let (version, body) = write.split_once('=').ok_or("no version of a write")?;
@@ -166,7 +168,8 @@ impl Instance {
                 Ok(split(frame, request_header(self.api, version)).1)
             }
             Read::Response(response) => {
-                let (api, correlation_id) = (self.api, self.correlation_id);
+                let api = self.api;
+                let correlation_id = self.correlation_id;
                 let mut parts = Vec::new();
                 let reply_to = ReplyTo { api, version, correlation_id };
                 let written = reply_to.encode(response, &mut parts);

@@ -183,7 +183,9 @@ pub fn compatibility_table() -> String {
             RunsOn::Broker => "broker",
             RunsOn::Controller => "controller",
         };
-        let (key, name, about) = (row.api as i16, row.name, row.about);
+        let key = row.api as i16;
+        let name = row.name;
+        let about = row.about;
         writeln!(table, "| {key} | {name} | {versions} | {runs_on} | {about} |").expect(TEXT_GROWS);
     }
     table

@@ -112,7 +112,8 @@ pub fn api_versions_error(
     if !Api::ApiVersions.row().serves(header.version) {
         return Some(ErrorCode::UnsupportedVersion);
     }
-    let (name, version) = (&request.client_software_name, &request.client_software_version);
+    let name = &request.client_software_name;
+    let version = &request.client_software_version;
     let is_valid = header.version < 3 || (valid_software(name) && valid_software(version));
     let has_both_or_none = request.cluster_id.is_some() == (request.node_id != -1);
     (!is_valid || !has_both_or_none).then_some(ErrorCode::InvalidRequest)

@@ -53,7 +53,8 @@ pub(crate) fn encode_with<R: Request>(
     write: impl FnOnce(&mut Writer) -> Result<(), schema::EncodeError>,
 ) -> Result<Bytes, EncodeError> {
     let failed = |reason| EncodeError { what: R::NAME, version, reason };
-    let (mut out, header_version) = (frame::begin(), frame::request_header_version::<R>(version));
+    let mut out = frame::begin();
+    let header_version = frame::request_header_version::<R>(version);
     write_header((R::KEY, version, correlation_id), client_id, header_version, &mut out)
         .map_err(failed)?;
     write(&mut out).map_err(failed)?;

@@ -62,7 +62,8 @@ impl Request {
     pub fn encode(&self) -> Result<Bytes, EncodeError> {
         let RequestHeader { api, version, correlation_id, client_id } = &self.header;
         let failed = |reason| EncodeError { what: api.row().name, version: *version, reason };
-        let (mut frame, header_version) = (Writer::default(), api.request_header_version(*version));
+        let mut frame = Writer::default();
+        let header_version = api.request_header_version(*version);
         let ids = (*api as i16, *version, *correlation_id);
         write_header(ids, client_id.as_deref(), header_version, &mut frame).map_err(failed)?;
         self.body.encode(*version, &mut frame).map_err(failed)?;
@@ -136,7 +137,9 @@ pub fn decode(frame: Bytes) -> Result<Request, DecodeError> {
         return Err(DecodeError::NoHeader { bytes: frame.len() });
     }
     let mut rest = frame;
-    let (key, version, correlation_id) = (rest.get_i16(), rest.get_i16(), rest.get_i32());
+    let key = rest.get_i16();
+    let version = rest.get_i16();
+    let correlation_id = rest.get_i32();
     let Some(api) = Api::from_key(key) else {
         return Err(DecodeError::UnknownApi { key, version });
     };

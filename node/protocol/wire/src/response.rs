@@ -100,8 +100,8 @@ mod tests {
                 ResponseBody::decode(*api, row.lowest, &mut Reader::new(&body)).unwrap();
             response.set_throttle_time(0x0707_0707);
             for version in row.lowest..=row.highest {
-                let (reply, mut parts) =
-                    (ReplyTo { api: *api, version, correlation_id: 1 }, vec![]);
+                let reply = ReplyTo { api: *api, version, correlation_id: 1 };
+                let mut parts = vec![];
                 assert_eq!(reply.encode(&response, &mut parts).err(), None, "{api:?} {version}");
                 let tells = parts.concat().windows(4).any(|bytes| bytes == [7; 4]);
                 let without = [

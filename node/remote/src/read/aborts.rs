@@ -28,7 +28,9 @@ pub(super) async fn find(
     records: Range<Offset>,
     share: &Rc<Budget>,
 ) -> Result<Aborts, RemoteError> {
-    let (log, mut remote, mut at) = (Rc::clone(&source.log), Vec::new(), records.start);
+    let log = Rc::clone(&source.log);
+    let mut remote = Vec::new();
+    let mut at = records.start;
     loop {
         let local_start = log.log()?.local_start();
         if at >= local_start {

@@ -62,7 +62,9 @@ impl Cursors {
         (position, end): (u64, Bookmark),
         needs_aborts: bool,
     ) {
-        let (cache, from, used) = (&source.log.tier.reads.cache, wanted.start, now());
+        let cache = &source.log.tier.reads.cache;
+        let from = wanted.start;
+        let used = now();
         let begun = source.blocks(end.position..u64::MAX).next();
         for item in source.blocks(position..end.position).filter(|item| Some(*item) != begun) {
             cache.passed((source.key, item));
@@ -95,7 +97,8 @@ impl Cursors {
 
 /// `positions` count on into the following segments.
 async fn read_ahead(source: Source, positions: Range<u64>, below: Offset, needs_aborts: bool) {
-    let (mut segment, mut bytes) = (source.segment, positions.end);
+    let mut segment = source.segment;
+    let mut bytes = positions.end;
     let get_bytes = (positions.end - positions.start) / GETS_AT_ONCE_MIN;
     let mut has_room = begin(&source, positions, get_bytes, needs_aborts);
     for _ in 0..GETS_AHEAD_MAX {

@@ -81,7 +81,8 @@ impl Source {
                 Found::Gap => return Ok(None),
                 Found::Damage => return Err(self.damage_at(walk.position)),
                 Found::Batches(bytes, next) => {
-                    let (position, passed) = (walk.position, (walk.position - start) as usize);
+                    let position = walk.position;
+                    let passed = (walk.position - start) as usize;
                     let parts = slice(&windows, passed..passed + bytes);
                     let end =
                         Bookmark { segment: self.key, position: position + bytes as u64, next };
@@ -109,7 +110,8 @@ impl Source {
             && let Some(batches) =
                 self.batches(offsets.clone(), SCAN_STEP_BYTES, bookmark, share).await?
         {
-            let (position, end) = (batches.position, batches.end);
+            let position = batches.position;
+            let end = batches.end;
             if let Some(result) = take(batches.parts.clone(), position).await? {
                 return Ok(Some(result));
             }
@@ -119,7 +121,8 @@ impl Source {
             if end.next < offsets.end {
                 ahead::begin(self, end.position..end.position + SCAN_AHEAD_BYTES, 0, false);
             }
-            (offsets.start, bookmark) = (end.next, Some(end));
+            offsets.start = end.next;
+            bookmark = Some(end);
         }
         Ok(None)
     }

@@ -30,7 +30,8 @@ impl RemoteLog {
         below: Offset,
         consumer: ConsumerId,
     ) -> Result<Option<Hit>, Refusal> {
-        let (share, mut at) = (&self.tier.reads.consumer(consumer).memory, Offset::ZERO);
+        let share = &self.tier.reads.consumer(consumer).memory;
+        let mut at = Offset::ZERO;
         loop {
             let remote = self.remote_offsets(at)?;
             at = remote.start;
@@ -75,7 +76,8 @@ impl RemoteLog {
         self: &Rc<Self>,
         consumer: ConsumerId,
     ) -> Result<Option<Timestamp>, Refusal> {
-        let (share, mut at) = (&self.tier.reads.consumer(consumer).memory, Offset::ZERO);
+        let share = &self.tier.reads.consumer(consumer).memory;
+        let mut at = Offset::ZERO;
         // The local segments come first, because they become remote and never return.
         let mut largest = self.log()?.largest_timestamp().await?;
         loop {
@@ -87,8 +89,8 @@ impl RemoteLog {
                 return Ok(largest);
             }
             let search = async {
-                let (mut segments, mut largest) =
-                    (self.next_segments(remote.clone()).await?, largest);
+                let mut segments = self.next_segments(remote.clone()).await?;
+                let mut largest = largest;
                 let end = segments.last().map_or(remote.end, |it| it.1.end);
                 segments.sort_by_key(|it| it.0.largest_timestamp);
                 while let Some((segment, offsets)) =

@@ -114,7 +114,8 @@ impl Source {
     }
 
     pub async fn open(log: &Rc<RemoteLog>, segment: RemoteSegment) -> Result<Self, RemoteError> {
-        let (reads, key) = (&log.tier.reads, (log.number, segment.segment_id()));
+        let reads = &log.tier.reads;
+        let key = (log.number, segment.segment_id());
         let known = reads.sources.0.borrow_mut().get(key).cloned();
         let slot = known.unwrap_or_else(|| {
             let slot = Rc::new(Slot { layout: OnceCell::new(), opening: Semaphore::new(1) });
@@ -152,7 +153,8 @@ impl Source {
     /// The memory that a part takes until it is decoded.
     pub fn memory(&self, item: Item) -> u64 {
         let Span { segment, stored } = self.span(item);
-        let (decoded, stored) = (segment.end - segment.start, stored.end - stored.start);
+        let decoded = segment.end - segment.start;
+        let stored = stored.end - stored.start;
         let has_both = self.manifest.key.is_some() && self.manifest.chunks.is_compressed();
         match item {
             Item::Block(_) if self.decoder.is_plain() => stored,
@@ -172,8 +174,10 @@ impl Source {
     pub async fn decode(&self, item: Item, stored: Bytes) -> Result<Content, RemoteError> {
         let span = self.span(item);
         let part = item.part();
-        let (decoder, bytes) = (Arc::clone(&self.decoder), self.manifest.chunks.segment_bytes());
-        let (id, end) = (self.segment.segment_id(), self.manifest.metadata.end);
+        let decoder = Arc::clone(&self.decoder);
+        let bytes = self.manifest.chunks.segment_bytes();
+        let id = self.segment.segment_id();
+        let end = self.manifest.metadata.end;
         let decode = move || decode(&decoder, item, &span, stored, (id, end), bytes);
         let is_cheap = part == Part::Log && self.decoder.is_plain();
         let content = if is_cheap { decode() } else { offload(decode).await };
@@ -212,7 +216,8 @@ fn decode(
     (id, end): (SegmentId, Offset),
     segment_bytes: u64,
 ) -> Result<Content, Box<dyn std::error::Error + Send + Sync>> {
-    let (base, offsets) = (id.start, id.start..end);
+    let base = id.start;
+    let offsets = id.start..end;
     let index = |stored| decoder.index(&span.stored, stored);
     Ok(match item {
         Item::Block(_) => Content::Block(decoder.decode(span, stored)?),

@@ -90,7 +90,8 @@ impl RemoteLog {
         if self.is_reading(&fetch) {
             return None;
         }
-        let (reads, key) = (&self.tier.reads, (fetch.consumer, self.number));
+        let reads = &self.tier.reads;
+        let key = (fetch.consumer, self.number);
         let finished = reads.waiting.reads.borrow().get(&key).cloned();
         if let Some(read) = finished {
             let served = self.serve(&fetch, read.result.borrow().as_ref()?);
@@ -122,7 +123,8 @@ impl RemoteLog {
 
     /// Whether an earlier fetch has begun this read, and it has no result yet. Drops the consumer's read of other records.
     pub fn is_reading(&self, fetch: &RemoteFetch) -> bool {
-        let (waiting, key) = (&self.tier.reads.waiting, (fetch.consumer, self.number));
+        let waiting = &self.tier.reads.waiting;
+        let key = (fetch.consumer, self.number);
         let Some(read) = waiting.reads.borrow().get(&key).cloned() else { return false };
         let question = |it: &RemoteFetch| (it.from, it.needs_aborts, it.epoch);
         if question(&read.fetch) != question(fetch) || read.fetch.below > fetch.below {
@@ -162,8 +164,10 @@ impl RemoteLog {
         reading: Pin<Box<impl Future<Output = Result<Outcome, RemoteError>>>>,
         consumer: Rc<Consumer>,
     ) {
-        let (waiting, key) = (&self.tier.reads.waiting, (read.fetch.consumer, self.number));
-        let (began, patience) = (now(), consumer.patience.get());
+        let waiting = &self.tier.reads.waiting;
+        let key = (read.fetch.consumer, self.number);
+        let began = now();
+        let patience = consumer.patience.get();
         let finish = async {
             read.result.replace(Some(reading.await));
             read.asked.set(now());
@@ -216,7 +220,8 @@ impl RemoteLog {
         share: &Rc<Budget>,
     ) -> Result<Outcome, RemoteError> {
         let mut bookmark = self.tier.reads.cursors.bookmark((fetch.consumer, self.number));
-        let (mut wanted, mut aborts) = (fetch.from..fetch.below, None);
+        let mut wanted = fetch.from..fetch.below;
+        let mut aborts = None;
         while !wanted.is_empty() {
             let source = Source::open(self, Box::pin(self.segment_at(wanted.start)).await?).await?;
             let Some(batches) =
@@ -228,7 +233,8 @@ impl RemoteLog {
             // Consumers need an empty batch only at the end, as in a local log.
             if batches.end.next < wanted.end && headers(&batches.parts).all(|(_, it)| it.count == 0)
             {
-                (wanted.start, bookmark) = (batches.end.next, Some(batches.end));
+                wanted.start = batches.end.next;
+                bookmark = Some(batches.end);
                 continue;
             }
             let has_transaction =
@@ -260,12 +266,14 @@ impl RemoteLog {
                 records.left_out = if batch.start == 0 { batch.end } else { 0 };
                 break;
             }
-            (records.bytes, records.next) = (batch.end, header.last_offset().plus(1));
+            records.bytes = batch.end;
+            records.next = header.last_offset().plus(1);
             records.has_empty_batch |= header.count == 0;
         }
         let mut aborts = Aborts::default();
         if records.bytes > 0 {
-            let (tier, Batches { source, position, .. }) = (&self.tier, batches);
+            let tier = &self.tier;
+            let Batches { source, position, .. } = batches;
             records.parts = slice(&batches.parts, 0..records.bytes);
             records.held_bytes = records.parts.len() * source.block_bytes as usize;
             aborts = found.clone().unwrap_or_default();
@@ -281,7 +289,8 @@ impl RemoteLog {
                 next: records.next,
                 ..batches.end
             };
-            let (key, wanted) = ((fetch.consumer, self.number), fetch.from..fetch.below);
+            let key = (fetch.consumer, self.number);
+            let wanted = fetch.from..fetch.below;
             tier.reads.cursors.served(key, source, wanted, (*position, end), found.is_some());
         }
         Ok((records, aborts))

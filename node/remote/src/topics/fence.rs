@@ -40,7 +40,8 @@ pub(super) async fn run(
     known: Rc<RefCell<KnownTopics>>,
     is_registered: impl Fn() -> bool,
 ) {
-    let (status, path) = (&tier.base.node.status, tier.base.node.metadata_dir.path().join(FILE));
+    let status = &tier.base.node.status;
+    let path = tier.base.node.metadata_dir.path().join(FILE);
     let text = fs::read(&path).await.unwrap_or_default();
     let tokens = String::from_utf8_lossy(&text).lines().filter_map(|it| it.parse().ok()).collect();
     let mut task = FenceTask {
@@ -62,8 +63,8 @@ pub(super) async fn run(
         let (image, offset) = tier.base.view.image_at();
         let result = Box::pin(task.round(&image, offset)).await;
         // The other shards may not notice by themselves that a bucket was emptied.
-        let (access, is_emptied) =
-            (task.fence.access, matches!(result, Err(RemoteError::Unmarked(_))));
+        let access = task.fence.access;
+        let is_emptied = matches!(result, Err(RemoteError::Unmarked(_)));
         status.holds_store.store(access == Access::Holding && !is_emptied, Relaxed);
         status.is_shut_out.store(access == Access::ShutOut, Relaxed);
         let failure = result.as_ref().err().filter(|_| !tier.is_down()).map(ToString::to_string);
@@ -154,7 +155,8 @@ impl FenceTask {
 
     /// Waits `until` then, or for news. The last round has had this image.
     async fn pause(&mut self, image: &Image, until: Instant) {
-        let (base, mut until) = (&self.tier.base, until);
+        let base = &self.tier.base;
+        let mut until = until;
         let soon = now().after(NEWS_PAUSE);
         while now() < until {
             sleep(POLL_INTERVAL).await;
@@ -163,7 +165,8 @@ impl FenceTask {
                 || !latest.brokers.ptr_eq(&image.brokers)
                 || !latest.configs.ptr_eq(&image.configs)
             {
-                (self.has_news, until) = (true, until.min(soon));
+                self.has_news = true;
+                until = until.min(soon);
             }
         }
     }
@@ -185,7 +188,8 @@ async fn read(tier: &Tier, me: &FenceReader<'_>) -> Result<Option<FenceObject>, 
         return Ok(found);
     }
     tier.check_cluster().await?;
-    let (listed, mut claims) = (tier.call(tier.store.list_all(names::BROKERS)).await?, vec![]);
+    let listed = tier.call(tier.store.list_all(names::BROKERS)).await?;
+    let mut claims = vec![];
     for key in listed.into_iter().map(|it| it.key).filter(|key| key != names::FENCE) {
         let bytes = tier.get_if_present(&key).await?;
         claims.extend(bytes.map(|it| (key, it)));

@@ -36,7 +36,8 @@ impl Tier {
         quorum: &MetadataQuorum,
         is_registered: impl Fn() -> bool + Clone + 'static,
     ) {
-        let (node, mut image) = (&self.base.node, self.base.view.image());
+        let node = &self.base.node;
+        let mut image = self.base.view.image();
         let path = node.metadata_dir.path().join(FILE);
         let mut stored = KnownTopics::decode(&fs::read(&path).await.unwrap_or_default());
         let mut known = stored.clone();
@@ -49,7 +50,8 @@ impl Tier {
             warn!(topic, topic_id = %id, "the cluster lacks a tiered topic, and the metadata log does not show its deletion: this broker does not delete its remote segments");
         }
         follow(&mut known, &image);
-        let (tier, known) = (Rc::clone(self), Rc::new(RefCell::new(known)));
+        let tier = Rc::clone(self);
+        let known = Rc::new(RefCell::new(known));
         spawn(fence::run(Rc::clone(&tier), Rc::clone(&known), is_registered.clone()));
         spawn(sweep::run(Rc::clone(&tier), Rc::clone(&known), is_registered.clone()));
         spawn(async move {

@@ -89,7 +89,8 @@ impl Sweeper {
         if !self.is_lowest() {
             self.marked.clear();
             (self.described, self.described_for) = Default::default();
-            (self.next_listing, self.listing_pause) = (now(), SWEEP_AGAIN);
+            self.next_listing = now();
+            self.listing_pause = SWEEP_AGAIN;
             return result;
         }
         for (id, description) in self.outdated_descriptions(tier.base.view.image()) {
@@ -197,8 +198,10 @@ impl Sweeper {
 
     /// Deletes all objects of a topic. Returns how many there were.
     async fn sweep(&self, topic: &str, id: Uuid) -> Result<usize, RemoteError> {
-        let (tier, prefix) = (&self.tier, names::topic_prefix(topic, id));
-        let (mut objects, mut token) = (0, None::<String>);
+        let tier = &self.tier;
+        let prefix = names::topic_prefix(topic, id);
+        let mut objects = 0;
+        let mut token = None::<String>;
         loop {
             let page = tier.call(tier.store.list(&prefix, None, token.as_deref())).await?;
             // A large topic takes long, and the broker may have lost the store meanwhile.
@@ -212,14 +215,16 @@ impl Sweeper {
                 .filter(|key| key.starts_with(&prefix))
                 .collect();
             let delete = |keys: &[String]| {
-                let (tier, keys) = (Rc::clone(tier), keys.to_vec());
+                let tier = Rc::clone(tier);
+                let keys = keys.to_vec();
                 async move { tier.delete(&keys).await }
             };
             gather(keys.chunks(KEYS_OF_A_TASK).collect(), delete)
                 .await
                 .into_iter()
                 .collect::<Result<(), _>>()?;
-            (objects, token) = (objects + keys.len(), page.next);
+            objects += keys.len();
+            token = page.next;
             if token.is_none() {
                 break;
             }
@@ -232,7 +237,8 @@ impl Sweeper {
 
     /// Writes the cluster's object for the first tiered topic. Returns whether the store is in use.
     async fn claim_store(&self) -> Result<bool, RemoteError> {
-        let (tier, store_use) = (&self.tier, self.known.borrow().store);
+        let tier = &self.tier;
+        let store_use = self.known.borrow().store;
         if store_use == StoreUse::Used || self.known.borrow().is_empty() {
             return Ok(store_use == StoreUse::Used);
         }
@@ -257,7 +263,8 @@ impl Sweeper {
 
     /// Does nothing if the store has the object of another cluster, or segments that nobody has verified.
     async fn write_cluster_object(&self) -> Result<(), RemoteError> {
-        let (store, topics) = (&self.tier.unguarded, self.known.borrow().present.clone());
+        let store = &self.tier.unguarded;
+        let topics = self.known.borrow().present.clone();
         let prefixes = topics
             .iter()
             .filter(|it| self.can_hold(it.1))

@@ -74,7 +74,8 @@ fn hides_its_end(header: &BatchHeader, parts: &[Bytes], from: Offset) -> bool {
     }
     let limits =
         Limits { batch_bytes_max: INSPECTED_BYTES_MAX, record_bytes_max: INSPECTED_BYTES_MAX };
-    let (batch, mut has_record) = (Bytes::from(parts.concat()), false);
+    let batch = Bytes::from(parts.concat());
+    let mut has_record = false;
     each_key(&batch, &limits, |record| has_record |= record.offset >= from).is_ok() && !has_record
 }
 
@@ -84,7 +85,8 @@ fn without_empty_batches(parts: Vec<Bytes>) -> Vec<Bytes> {
     if empty.peek().is_none() {
         return parts;
     }
-    let (mut kept, mut position) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut position = 0;
     for mut part in parts {
         while !part.is_empty() {
             empty.next_if(|batch| batch.end == position);
@@ -123,7 +125,8 @@ mod tests {
 
     /// Of the offsets 10 to 13, compaction has left 11.
     fn thinned(codec: Codec, value_bytes: usize) -> Bytes {
-        let (value, limits) = (vec![0; value_bytes], Limits::default());
+        let value = vec![0; value_bytes];
+        let limits = Limits::default();
         let mut batch = BatchBuilder::new(Offset(10)).compressed(codec, None);
         (0..4).for_each(|key| batch.push(Timestamp(0), Some(&[key]), Some(&value), &[]));
         let kept = Selection::new(&batch.build(), &limits, |it| it.offset == Offset(11));
@@ -147,7 +150,8 @@ mod tests {
 
     #[test]
     fn only_a_last_batch_without_records_for_the_consumer_is_replaced() {
-        let (thinned, limits) = (thinned(Codec::Lz4, 0), Limits::default());
+        let thinned = thinned(Codec::Lz4, 0);
+        let limits = Limits::default();
         let far = i64::from(i32::MAX);
         for (response, from, last_offset) in [
             (batch(7, true), 7, Some(7)),

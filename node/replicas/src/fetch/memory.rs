@@ -63,8 +63,10 @@ pub struct ResponseMemory {
 impl ResponseMemory {
     /// How many more bytes it may take now.
     pub fn left(&self) -> usize {
-        let (budget, own) = (self.held.budget(), self.held.bytes());
-        let (free, of_others) = (budget.free() + own, budget.used() - own);
+        let budget = self.held.budget();
+        let own = self.held.bytes();
+        let free = budget.free() + own;
+        let of_others = budget.used() - own;
         let share = (free / SHARE).max(free.saturating_sub(of_others) / PLENTY_SHARE);
         share.saturating_sub(own) as usize
     }
@@ -131,7 +133,8 @@ mod tests {
 
     /// The allowances of `count` responses that nobody reads.
     fn allowed(limit: usize, count: usize, asked: usize) -> Vec<usize> {
-        let (common, reserve) = (Budget::new(limit as u64), Budget::new(0));
+        let common = Budget::new(limit as u64);
+        let reserve = Budget::new(0);
         let budgets = ResponseBudgets { common, reserve, reserve_bytes_max: 0 };
         let mut all: Vec<_> = (0..count).map(|_| budgets.response()).collect();
         let got = all.iter_mut().map(|it| it.allow(asked).bytes()).collect();
@@ -157,8 +160,10 @@ mod tests {
     #[test]
     fn a_slice_counts_with_its_whole_buffer_or_is_copied() {
         for (bytes, allowed, counted) in [(400, 2000, 1000), (400, 999, 400), (10, 2000, 10)] {
-            let (buffer, mut allowance) = (Bytes::from(vec![7; 1000]), Allowance(allowed));
-            let (parts, next) = (vec![buffer.slice(..bytes)], Offset(1));
+            let buffer = Bytes::from(vec![7; 1000]);
+            let mut allowance = Allowance(allowed);
+            let parts = vec![buffer.slice(..bytes)];
+            let next = Offset(1);
             let mut records = ReadOut {
                 parts,
                 bytes,

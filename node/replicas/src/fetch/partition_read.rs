@@ -161,7 +161,8 @@ pub async fn read_partition<K>(
         Ok(may_read) => may_read,
         Err(refusal) => return refused(partition, refusal),
     };
-    let (mut read, mut again) = (PartitionRead::offsets_of(partition), Again::No);
+    let mut read = PartitionRead::offsets_of(partition);
+    let mut again = Again::No;
     match may_read {
         MayRead::Diverging(parted) => read.diverging = Some(parted),
         MayRead::Elsewhere(replica) => read.elsewhere = Some(replica),
@@ -171,7 +172,8 @@ pub async fn read_partition<K>(
             read.is_at_rest =
                 next.from >= next.below && !next.has_news && reader.may_rest(partition, wanted);
             if next.from < next.below && !reader.is_held_back(partition) {
-                let (end, began) = (next.below, turn_began());
+                let end = next.below;
+                let began = turn_began();
                 match read_records(partition, wanted, (reader, end), room, &mut read, memory).await
                 {
                     Ok(when) => again = when,
@@ -229,7 +231,8 @@ async fn read_records<K>(
     read: &mut PartitionRead,
     memory: &mut Allowance,
 ) -> Result<Again, NotRead> {
-    let (log, from) = (&partition.log, Offset(wanted.offset));
+    let log = &partition.log;
+    let from = Offset(wanted.offset);
     let mut most = usize::try_from(wanted.max_bytes).unwrap_or(0);
     read.has_more = true;
     let local_start = log.local_start();
@@ -255,7 +258,8 @@ async fn read_records<K>(
             Room { .. } => Again::InTurn(most),
         });
     }
-    let (mut next, mut bytes_max) = (from, most.min(memory.record_bytes()));
+    let mut next = from;
+    let mut bytes_max = most.min(memory.record_bytes());
     let mut records = loop {
         let records = if next < local_start {
             let remote = Box::pin(tiered::read(partition, reader, next..end, bytes_max)).await;
@@ -279,7 +283,8 @@ async fn read_records<K>(
         };
         match records {
             Ok(first) if first.left_out > 0 && room.is_empty => {
-                (next, bytes_max) = (first.next, first.left_out);
+                next = first.next;
+                bytes_max = first.left_out;
             }
             // The remote records end with a gap in the offsets. Continue after the gap.
             Ok(gap)
@@ -305,7 +310,8 @@ async fn read_records<K>(
         read.aborted = log.aborted(from.max(local_start)..records.next).await?;
     }
     read.has_more = records.next < end;
-    (read.parts, read.bytes) = (records.parts, records.bytes);
+    read.parts = records.parts;
+    read.bytes = records.bytes;
     // If the earlier partitions turn out to be empty, this one has the response's first batch,
     // which is sent whatever its size (KIP-74). So it is read again after them.
     let is_passed_over = read.bytes == 0 && read.has_more && !room.is_its_turn;

@@ -227,7 +227,8 @@ impl<K> Places<K> {
                 Outcome::LeftOut => first = first.or(Some(kept)),
                 // A follower that is refused does not count as fetching.
                 Outcome::Refused => {
-                    (place.found, place.watch) = (None, Watch::new(&self.changes, *slot));
+                    place.found = None;
+                    place.watch = Watch::new(&self.changes, *slot);
                 }
             }
             kept += usize::from(place.is_due);
@@ -382,7 +383,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_partition_rests_until_it_changes() {
-        let (mut places, mut partition) = (session("abc"), Watches::default());
+        let mut places = session("abc");
+        let mut partition = Watches::default();
         partition.add_for_high_watermark(places.at(1).watch());
         places.answered([Outcome::Rests, Outcome::Rests, Outcome::GoesOn], true);
         places.refresh(Standpoint { metadata: (1, 5), ..CONSUMER });
@@ -414,7 +416,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_fetch_that_waits_keeps_only_partitions_with_news() {
-        let (mut places, said) = (session("abcd"), Said { high_watermark: 3, log_start: 0 });
+        let mut places = session("abcd");
+        let said = Said { high_watermark: 3, log_start: 0 };
         assert!((0..3).all(|at| places.at_mut(at).says(said)));
         let moved = Said { high_watermark: 4, ..said };
         places.rest_unchanged([Some(said), Some(moved), None, Some(said)].into_iter());
@@ -423,7 +426,8 @@ pub(super) mod tests {
 
     #[test]
     fn only_news_is_said() {
-        let (mut places, said) = (session("a"), Said { high_watermark: 3, log_start: 0 });
+        let mut places = session("a");
+        let said = Said { high_watermark: 3, log_start: 0 };
         assert!(places.at_mut(0).says(said), "the first answer always");
         assert!(!places.at_mut(0).says(said));
         assert!(places.at_mut(0).says(Said { high_watermark: 4, ..said }));

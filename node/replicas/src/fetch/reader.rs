@@ -163,7 +163,8 @@ impl Reader {
     pub fn reads<K>(&self, partition: &Partition, wanted: &Wanted<K>) -> Result<MayRead, Refusal> {
         // Every negative value means "not told", as in Kafka's `FetchRequest.optionalEpoch`.
         let epoch = |epoch: i32| (epoch >= 0).then_some(LeaderEpoch(epoch));
-        let (offset, leader_epoch) = (Offset(wanted.offset), epoch(wanted.current_leader_epoch));
+        let offset = Offset(wanted.offset);
+        let leader_epoch = epoch(wanted.current_leader_epoch);
         let last_fetched_epoch = epoch(wanted.last_fetched_epoch);
         match self {
             Self::Consumer { isolation, rack, racks, .. } => {
@@ -173,7 +174,8 @@ impl Reader {
                     partition.check_epoch(leader_epoch, false)?;
                     return Ok(MayRead::Elsewhere(near));
                 }
-                let (rack, isolation) = (rack.as_deref(), *isolation);
+                let rack = rack.as_deref();
+                let isolation = *isolation;
                 let read =
                     ConsumerRead { leader_epoch, offset, last_fetched_epoch, rack, isolation };
                 Ok(match partition.consumer_reads(&read)? {

@@ -138,15 +138,18 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
             0 => {
                 self.open = None; // Its room is free for the next.
                 let wanted = Vec::from_iter(wanted);
-                let (mut room, count) = (self.room.session(asked.is_follower), wanted.len());
+                let mut room = self.room.session(asked.is_follower);
+                let count = wanted.len();
                 if count == 0 || !fits(&mut room, count) {
                     // As Kafka does when its cache is full.
                     return Ok(self.without_session(asked, wanted));
                 }
-                let (slots, places) = (HashMap::with_capacity(count), Places::default());
+                let slots = HashMap::with_capacity(count);
+                let places = Places::default();
                 let mut session = Session { id: new_id, next_epoch: 1, slots, places, room };
                 session.update(wanted, &[]);
-                (self.open, self.plain) = (Some(Box::new(session)), None);
+                self.open = Some(Box::new(session));
+                self.plain = None;
                 self.plain_room.resize(0);
             }
             epoch => {
@@ -163,7 +166,8 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
             }
         }
         let session = self.open.as_mut().ok_or(SessionError::IdNotFound)?;
-        let (session_id, incremental) = (session.id, asked.epoch != 0);
+        let session_id = session.id;
+        let incremental = asked.epoch != 0;
         Ok(Plan { places: &mut session.places, session_id, incremental })
     }
 
@@ -286,7 +290,8 @@ mod tests {
     #[test]
     fn a_session_that_outgrows_the_room_ends_and_its_client_goes_without() {
         let room = SessionRoom::new(3);
-        let (mut one, mut two) = (opened(room.clone()), Sessions::new(room));
+        let mut one = opened(room.clone());
+        let mut two = Sessions::new(room);
         assert_eq!(ask(&mut two, (0, 0), "ab", &[]), Ok((0, "ab".into())), "answered all the same");
         assert_eq!(ask(&mut one, (7, 1), "cd", &[]), Err(SessionError::IdNotFound));
         assert_eq!(ask(&mut two, (0, 0), "ab", &[]), Ok((7, "ab".into())), "its room is free");
@@ -300,7 +305,8 @@ mod tests {
             let asked = Asked { is_follower: true, ..of_consumer(0, 0) };
             sessions.plan(asked, vec![want('a', 0), want('b', 0)], &[], 8).unwrap().session_id
         };
-        let (mut first, mut second) = (Sessions::new(room.clone()), Sessions::new(room));
+        let mut first = Sessions::new(room.clone());
+        let mut second = Sessions::new(room);
         assert_eq!(open(&mut first), 8);
         assert_eq!(open(&mut second), 0, "followers have a limit too");
     }

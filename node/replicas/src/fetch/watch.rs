@@ -218,7 +218,8 @@ mod tests {
     fn many_changes_wake_a_fetch_once() {
         let list = Arc::default();
         let watches = [Watch::new(&list, 0), Watch::new(&list, 1)];
-        let (mut partitions, mut woken) = ([Watches::default(), Watches::default()], Vec::new());
+        let mut partitions = [Watches::default(), Watches::default()];
+        let mut woken = Vec::new();
         for (partition, watch) in partitions.iter_mut().zip(&watches) {
             partition.add_for_high_watermark(watch.as_ref());
             partition.add_for_high_watermark(watch.as_ref());
@@ -233,7 +234,8 @@ mod tests {
 
     #[test]
     fn clients_that_come_and_go_leave_nothing_behind() {
-        let (list, mut partition) = (Arc::default(), Watches::default());
+        let list = Arc::default();
+        let mut partition = Watches::default();
         for slot in 0..1000 {
             partition.add_for_high_watermark(Watch::new(&list, slot).as_ref());
         }
@@ -244,8 +246,10 @@ mod tests {
 
     #[test]
     fn a_session_counts_for_a_partition_until_it_forgets_it() {
-        let (list, mut partition) = (Arc::<ChangeList>::default(), Watches::default());
-        let (kept, forgotten) = (Watch::new(&list, 0), Watch::new(&list, 1));
+        let list = Arc::<ChangeList>::default();
+        let mut partition = Watches::default();
+        let kept = Watch::new(&list, 0);
+        let forgotten = Watch::new(&list, 1);
         partition.add_for_log_end(NodeId(1), kept.as_ref(), |_, _| {});
         partition.add_for_log_end(NodeId(2), forgotten.as_ref(), |_, _| {});
         list.heard(Instant(5));

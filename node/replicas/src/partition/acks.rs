@@ -71,7 +71,8 @@ pub(super) struct Replication {
 impl Ack {
     /// The wait for the records below `end`, which begins now.
     pub(super) fn new(awaited: Option<Weak<dyn Awaited>>, end: Offset) -> (Self, Acknowledged) {
-        let ((sender, receiver), wanted) = (local::oneshot(), Wanted { end, since: turn_began() });
+        let (sender, receiver) = local::oneshot();
+        let wanted = Wanted { end, since: turn_began() };
         (Self { sender, wanted }, Acknowledged { receiver, wanted, awaited, wait: None })
     }
 
@@ -100,7 +101,8 @@ impl Acknowledged {
 
     #[cold]
     fn wait_so_far(&self) -> CommitWait {
-        let (began, ended) = (self.wanted.since, turn_began());
+        let began = self.wanted.since;
+        let ended = turn_began();
         let moved = CommitWait { began, durable: ended, ended, cause: Cause::Move };
         self.awaited
             .as_ref()
@@ -152,7 +154,8 @@ impl Replication {
         log: Option<Rc<Log>>,
         wanted: Wanted,
     ) -> CommitWait {
-        let (Wanted { end, since: began }, ended) = (wanted, turn_began());
+        let Wanted { end, since: began } = wanted;
+        let ended = turn_began();
         let durable = match self.flushes.iter().find(|(flushed, _)| *flushed >= end) {
             Some((_, at)) => began.max(*at),
             // A retry of records that were durable before this broker led.

@@ -73,7 +73,8 @@ impl Partition {
 
     /// Has its fetcher look at this replica after a pause, unless the leader epoch has changed by then.
     pub fn fetch_after(&self, pause: Duration) {
-        let (shell, epoch) = (Rc::clone(&self.shell), self.leader_epoch());
+        let shell = Rc::clone(&self.shell);
+        let epoch = self.leader_epoch();
         spawn(async move {
             sleep(pause).await;
             shell.fetch_again(epoch);

@@ -40,7 +40,8 @@ impl Partition {
         // Without `..`, so that a new field does not compile until it moves, or is named as one that begins anew.
         let Self { id, log, traffic, shell, throttled, topic: _, refused: _ } =
             Rc::into_inner(self).expect("nothing else refers to it");
-        let (watches, mut replica) = (shell.watches.take(), None);
+        let watches = shell.watches.take();
+        let mut replica = None;
         shell.end(|it, _| replica = Some(it.take().map_acks(number)));
         let replica = replica.expect("an end does not wait");
         let log = Rc::into_inner(log).expect("nothing else refers to it").detach();

@@ -109,7 +109,8 @@ impl Partition {
 
     fn of(id: PartitionId, topic: Arc<str>, log: Rc<Log>, shell: Rc<Shell>) -> Self {
         let refused = Cell::new((LeaderEpoch::NONE, Instant::default()));
-        let (traffic, throttled) = (Traffic::default(), Cell::default());
+        let traffic = Traffic::default();
+        let throttled = Cell::default();
         Self { id, topic, log, traffic, shell, refused, throttled }
     }
 
@@ -118,15 +119,20 @@ impl Partition {
         self.log.set_fully_replicated(told.replicas.iter().all(|id| told.isr.contains(id)));
         let is_later = |latest: &LeaderEpoch| told.leader == me && *latest > told.leader_epoch;
         if let Some(latest) = self.log.latest_epoch().filter(is_later) {
-            let (topic, partition, epoch) = (&*self.topic, self.id.index, told.leader_epoch);
+            let topic = &*self.topic;
+            let partition = self.id.index;
+            let epoch = told.leader_epoch;
             error!(
                 topic,
                 partition,
                 "the log has leader epoch {latest}, and the metadata only {epoch}, so each produce gets FENCED_LEADER_EPOCH. The metadata is older than the log: run `flowstone metadata recover` (repair.md)"
             );
         }
-        let (id, log, shell) = (self.id, Rc::clone(&self.log), Rc::clone(&self.shell));
-        let (told, image) = (Arc::clone(told), Arc::clone(image));
+        let id = self.id;
+        let log = Rc::clone(&self.log);
+        let shell = Rc::clone(&self.shell);
+        let told = Arc::clone(told);
+        let image = Arc::clone(image);
         self.shell.tell(move |replica, effects| {
             let led = matches!(replica.role(), Role::Leader(_));
             let fetched = replica.fetch_position();
@@ -155,7 +161,8 @@ impl Partition {
         if !self.is_led() && !self.is_truncating() {
             return;
         }
-        let (id, image) = (self.id, Arc::clone(image));
+        let id = self.id;
+        let image = Arc::clone(image);
         self.shell.tell(move |replica, effects| {
             replica.brokers_changed(&brokers(&image, id), effects);
         });
@@ -226,7 +233,8 @@ impl Partition {
             checked.inspect_err(|_| self.note_refusal(&header)).map_err(NotAppended::Refused)?;
         }
         let traffic = &self.traffic;
-        let (bytes, count) = (batch.bytes.len() as u64, batch.header.count);
+        let bytes = batch.bytes.len() as u64;
+        let count = batch.header.count;
         add(&traffic.produce_requests, 1);
         let appended = match self.shell.may_append(acks) {
             Ok(epoch) => match self.admit(acks.is_some()) {
@@ -452,7 +460,8 @@ impl Partition {
 
     /// Returns a function that fires only this watch, and no other watch of the partition.
     pub fn waker_of(&self, watch: &WatchRef) -> impl FnOnce() + use<> {
-        let (watch, work) = (watch.clone(), Rc::clone(&self.shell.work));
+        let watch = watch.clone();
+        let work = Rc::clone(&self.shell.work);
         move || watch.changed().into_iter().for_each(|fetch| work.waiting.wake(fetch))
     }
 

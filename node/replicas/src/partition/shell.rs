@@ -207,7 +207,8 @@ impl Shell {
         records: Option<Bytes>,
         input: impl FnOnce(&mut Core, &mut Effects) -> T,
     ) -> T {
-        let (mut replica, mut effects) = (self.replica.borrow_mut(), self.effects.borrow_mut());
+        let mut replica = self.replica.borrow_mut();
+        let mut effects = self.effects.borrow_mut();
         let answer = input(&mut replica, &mut effects);
         let changes = replica.take_changes();
         if !effects.is_empty() || !changes.is_empty() {
@@ -220,7 +221,8 @@ impl Shell {
     /// Performs the effects of an input, and tells the fetches of its changes.
     fn perform(&self, changes: Changes, records: Option<Bytes>) {
         let mut effects = self.effects.take();
-        let (mut disk_work, mut copying) = (None, None);
+        let mut disk_work = None;
+        let mut copying = None;
         for effect in effects.drain(..) {
             match effect {
                 Effect::Acknowledge { ack, outcome } => ack.send(outcome, self),
@@ -359,7 +361,8 @@ impl Shell {
         &self,
         perform: impl AsyncFnOnce(&Work, &Log) -> Result<(), StorageError> + 'static,
     ) -> Option<DiskWork> {
-        let (work, log) = (Rc::clone(&self.work), self.log.get()?.upgrade()?);
+        let work = Rc::clone(&self.work);
+        let log = self.log.get()?.upgrade()?;
         Some(Box::pin(async move { perform(&work, &log).await }))
     }
 

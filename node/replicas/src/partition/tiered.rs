@@ -78,7 +78,8 @@ impl Partition {
         producers: ProducerState,
     ) {
         if !self.shell.holds_inputs() {
-            let (log_start, base) = (part.start, part.end);
+            let log_start = part.start;
+            let base = part.end;
             self.shell.skipped.set(Some(Box::new((part, producers))));
             self.shell.run(|replica, effects| replica.skip_tiered(epoch, log_start, base, effects));
             self.shell.skipped.set(None);
@@ -114,12 +115,14 @@ impl Leadership for Partition {
 
     fn continue_behind(&self, part: RemotePart, producers: ProducerState) {
         let Some(remote) = self.remote() else { return };
-        let (log_start, base) = (part.start, part.end);
+        let log_start = part.start;
+        let base = part.end;
         self.shell.skipped.set((log_start < base).then(|| Box::new((part, producers))));
         self.shell.run(|replica, effects| replica.lead_behind_tiered(log_start, base, effects));
         self.shell.skipped.set(None);
         self.shell.leadership_changed();
-        let (me, image) = (remote.tier.base.node.id, remote.tier.base.view.image());
+        let me = remote.tier.base.node.id;
+        let image = remote.tier.base.view.image();
         if let Some(told) = image.topics.partition(self.id) {
             self.apply(me, told, &image); // It waits for the disk.
         }

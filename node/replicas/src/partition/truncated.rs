@@ -21,7 +21,8 @@ const RETRY: Duration = Duration::from_secs(5);
 /// Returns once the records from `from` on may be removed: their copy is on stable storage, or no repair waits.
 pub async fn save(work: &Work, log: &Log, from: Offset) {
     while work.saves_truncated.get() && matches!(log.state(), LogState::Online | LogState::Full) {
-        let (from, end) = (from.max(log.local_start()), log.log_end());
+        let from = from.max(log.local_start());
+        let end = log.log_end();
         if from >= end {
             return;
         }

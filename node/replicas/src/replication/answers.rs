@@ -69,7 +69,8 @@ pub fn take(partition: &Partition, asked: &FetchPosition, answer: LeaderAnswer) 
 /// The offsets of the whole batches, if there are any, and the number of their records.
 fn range(records: &Bytes) -> Result<(Option<FetchedBatches>, i64), BatchError> {
     let mut range: Option<FetchedBatches> = None;
-    let (mut rest, mut count) = (&records[..], 0);
+    let mut rest = &records[..];
+    let mut count = 0;
     while !rest.is_empty() {
         let header = match BatchHeader::parse(rest) {
             Err(BatchError::Truncated { .. }) => break,
@@ -78,7 +79,8 @@ fn range(records: &Bytes) -> Result<(Option<FetchedBatches>, i64), BatchError> {
         let Some(behind) = rest.get(header.total_len()..) else { break };
         let base = range.map_or(header.base_offset, |range| range.base);
         range = Some(FetchedBatches { base, end: header.last_offset().plus(1) });
-        (rest, count) = (behind, count + i64::from(header.count));
+        rest = behind;
+        count += i64::from(header.count);
     }
     Ok((range, count))
 }
@@ -99,7 +101,8 @@ mod tests {
 
     #[test]
     fn only_whole_batches_count() {
-        let (first, second) = (batch(5, 2), batch(7, 3));
+        let first = batch(5, 2);
+        let second = batch(7, 3);
         let both = Bytes::from([first.clone(), second].concat());
         let ends =
             |records: &Bytes| range(records).unwrap().0.map(|range| (range.base.0, range.end.0));

@@ -213,7 +213,8 @@ impl Fetcher {
     }
 
     async fn call(&self, asking: &Asking) -> Result<LeaderResponse, String> {
-        let (link, config) = (self.link()?, self.context.base.view.config());
+        let link = self.link()?;
+        let config = self.context.base.view.config();
         let settings = &config.settings;
         let timeout = millis(settings.replica_socket_timeout_ms);
         let usual = millis(settings.replica_fetch_wait_ms_max);
@@ -300,14 +301,16 @@ impl Fetcher {
         };
         let has_room = !answer.as_ref().is_some_and(has_records) || self.room(&partition.log).await;
         let Some(asked) = self.session.borrow().position(id, asking) else { return 0 };
-        let (mut copied, mut stays) = (0, false);
+        let mut copied = 0;
+        let mut stays = false;
         match answer {
             None => partition.fetch_failed(&asked, FetchError::Other),
             Some(_) if !has_room => {
                 partition.cannot_copy(&asked, "its disk does not finish earlier writes");
             }
             Some(answer) => {
-                let (code, by) = (answer.error_code, self.source.leader.0);
+                let code = answer.error_code;
+                let by = self.source.leader.0;
                 self.context.base.own_rights.note(
                     code,
                     format_args!("broker {by}"),

@@ -46,7 +46,8 @@ pub async fn run(context: Rc<Context>, links: Rc<Links>) {
             continue;
         }
         sleep(PAUSE).await;
-        let (mut by_follower, now) = (BTreeMap::<NodeId, Vec<PartitionId>>::new(), now());
+        let mut by_follower = BTreeMap::<NodeId, Vec<PartitionId>>::new();
+        let now = now();
         due_at.retain(|id, Due { at, pause }| {
             if *at > now {
                 return true;
@@ -66,7 +67,8 @@ pub async fn run(context: Rc<Context>, links: Rc<Links>) {
 }
 
 fn tell(context: &Context, links: &Links, follower: NodeId, ids: &[PartitionId]) {
-    let (config, image) = (context.base.view.config(), context.base.view.image());
+    let config = context.base.view.config();
+    let image = context.base.view.image();
     let address = broker_address::address(&image, follower, &config.inter_broker_listener);
     let Some(link) = address.map(|address| links.to(&address)) else { return };
     let topics = ids.chunk_by(|a, b| a.topic == b.topic).filter_map(|ids| {

@@ -115,7 +115,8 @@ impl Session {
             let news = |it: FetchPosition| (it.leader_epoch, it.durable, it.log_start);
             self.has_news |= before.map(news) != Some(news(position));
             if before.is_none_or(|before| !position.reads_as(&before)) {
-                (member.since, member.is_awaited) = (self.sent + 1, true);
+                member.since = self.sent + 1;
+                member.is_awaited = true;
             }
         }
         if !std::mem::replace(&mut member.is_changed, true) {
@@ -147,8 +148,10 @@ impl Session {
 
     /// The next request. Without replicas, it lets the leader free the session.
     pub fn ask(&mut self) -> Asking {
-        (self.sent, self.has_news) = (self.sent + 1, false);
-        let (number, unanswered) = (self.sent, self.pacing.in_flight());
+        self.sent += 1;
+        self.has_news = false;
+        let number = self.sent;
+        let unanswered = self.pacing.in_flight();
         let mut asking =
             Asking { number, unanswered, id: self.id, epoch: self.epoch, ..Asking::default() };
         if self.counts.replicas == 0 {
@@ -176,7 +179,8 @@ impl Session {
             return asking;
         }
         for member in self.replicas.values_mut() {
-            (member.told, member.is_awaited) = (None, true);
+            member.told = None;
+            member.is_awaited = true;
         }
         let named = self.all().into_iter().filter(|(_, position)| may_name(position)).collect();
         Asking { named, forgotten: Vec::new(), ..asking }
@@ -232,7 +236,8 @@ impl Session {
 
     /// A request has failed, so nobody knows what the leader remembers. The next one replaces the session.
     pub fn reset(&mut self) {
-        (self.epoch, self.pacing) = (OPENS, Pacing::default());
+        self.epoch = OPENS;
+        self.pacing = Pacing::default();
     }
 
     fn all(&self) -> Vec<(PartitionId, FetchPosition)> {

@@ -124,7 +124,8 @@ fn answer(partition: AlteredPartition) -> Answer {
 /// Tells the partitions. Those without an answer send their change again.
 fn answered(context: &Context, changes: Changes, answers: &mut BTreeMap<PartitionId, Answer>) {
     let counts = &context.replicas.work.isrs;
-    let (mut shrunk, mut expanded) = (0_u64, 0_u64);
+    let mut shrunk = 0_u64;
+    let mut expanded = 0_u64;
     for (id, change) in changes {
         let answer = answers.remove(&id).unwrap_or(Err(AlterPartitionError::Retriable));
         let Some(partition) = context.replicas.find(id) else { continue };

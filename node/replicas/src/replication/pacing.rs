@@ -77,7 +77,9 @@ impl Pacing {
 
     /// A request is sent.
     pub const fn sent(&mut self) {
-        (self.in_flight, self.is_polling, self.pause) = (self.in_flight + 1, true, None);
+        self.in_flight = self.in_flight + 1;
+        self.is_polling = true;
+        self.pause = None;
     }
 
     /// The replicas have got a response. `before` is from its arrival.
@@ -155,7 +157,8 @@ mod tests {
 
     #[test]
     fn many_replicas_are_polled_less_often() {
-        let (pacing, ms) = (after_records(BUSY, IDLE), Duration::from_millis);
+        let pacing = after_records(BUSY, IDLE);
+        let ms = Duration::from_millis;
         for (usual, replicas, limit, wait) in [
             (500, 255, 15_000, 500),
             (500, 256, 15_000, 1_000),

@@ -57,7 +57,8 @@ pub fn ask(context: &Rc<Context>, links: &Rc<Links>) {
         }
     }
     for (leader, all) in by_leader {
-        let (context, links) = (Rc::clone(context), Rc::clone(links));
+        let context = Rc::clone(context);
+        let links = Rc::clone(links);
         spawn(async move {
             let me = context.base.node.id;
             let ask =
@@ -103,7 +104,8 @@ pub fn ask(context: &Rc<Context>, links: &Rc<Links>) {
 pub fn ask_peers(context: &Rc<Context>, links: &Rc<Links>) {
     for ((id, peers, question), answer) in context.replicas.work.take_questions() {
         let Some(partition) = context.replicas.find(id) else { continue };
-        let (context, links) = (Rc::clone(context), Rc::clone(links));
+        let context = Rc::clone(context);
+        let links = Rc::clone(links);
         spawn(async move {
             let answers = of_peers(&context, &links, partition, peers, question).await;
             drop(answer.send(answers)); // The replica may have given up.
@@ -145,7 +147,8 @@ fn answer(
     (partition, epoch): &Asking,
     [pending, local, start, end]: [Option<Offset>; 4],
 ) {
-    let (epoch, own) = (*epoch, partition.replica().log());
+    let epoch = *epoch;
+    let own = partition.replica().log();
     let local = if partition.remote().is_some() { local } else { start };
     let (Some(local), Some(mut start), Some(end)) = (local, start, end) else {
         return partition.leader_range_failed(epoch);
@@ -153,7 +156,8 @@ fn answer(
     if partition.leader_hides_remote_records() {
         start = start.min(own.start);
     }
-    let (range, next) = (LeaderRange { start, end }, start.max(own.end));
+    let range = LeaderRange { start, end };
+    let next = start.max(own.end);
     let target = pending.filter(|_| own.start == own.end).unwrap_or(local).max(local);
     let is_asking = partition.remote().is_some() && partition.replica().asks_range(epoch);
     if is_asking && target <= own.end && (start..=end).contains(&own.end) {
@@ -163,7 +167,9 @@ fn answer(
     if target <= next || !is_asking {
         return partition.leader_range(epoch, range);
     }
-    let (context, links, partition) = (Rc::clone(context), Rc::clone(links), Rc::clone(partition));
+    let context = Rc::clone(context);
+    let links = Rc::clone(links);
+    let partition = Rc::clone(partition);
     spawn(async move {
         match skip(&context, &links, &partition, epoch, start..target).await {
             Ok(()) => {}

@@ -57,7 +57,8 @@ struct InSyncReplicas<'a> {
 
 impl Sources for InSyncReplicas<'_> {
     fn brokers(&self) -> Vec<NodeId> {
-        let (base, image) = (&self.context.base, self.context.base.view.image());
+        let base = &self.context.base;
+        let image = self.context.base.view.image();
         let isr = image.topics.partition(self.id).into_iter().flat_map(|it| it.isr.iter());
         isr.copied().filter(|id| *id != base.node.id).collect()
     }
@@ -65,7 +66,8 @@ impl Sources for InSyncReplicas<'_> {
     async fn fetch(&self, broker: NodeId, from: Offset) -> Result<Fetched, String> {
         let Context { base, responses, .. } = self.context;
         let (link, timeout) = {
-            let (config, image) = (base.view.config(), base.view.image());
+            let config = base.view.config();
+            let image = base.view.image();
             let address = broker_address::address(&image, broker, &config.inter_broker_listener);
             let link = self.links.to(&address.ok_or("it is not registered")?);
             (link, millis(config.settings.replica_socket_timeout_ms))

@@ -41,7 +41,8 @@ impl Broker {
         std::fs::create_dir_all(&path).unwrap();
         let dir = LogDir::open(&path, Uuid(1_000 + id as u128)).await.unwrap();
         let store = Store::new(StoreConfig { direct_io: false, ..StoreConfig::new(vec![dir]) });
-        let (id, work) = (NodeId(id), Rc::<Work>::default());
+        let id = NodeId(id);
+        let work = Rc::<Work>::default();
         let shell = Shell::new(id, ID, Rules::default(), Rc::clone(&work));
         let spec = LogSpec {
             topic: "t".into(),

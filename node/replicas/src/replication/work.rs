@@ -263,7 +263,8 @@ mod tests {
 
     #[test]
     fn who_is_due_comes_once_and_in_time() {
-        let (work, never) = (Work::default(), Instant::NEVER);
+        let work = Work::default();
+        let never = Instant::NEVER;
         work.set_deadline(id(1), never, Instant(10));
         work.set_deadline(id(2), never, Instant(20));
         work.set_deadline(id(1), Instant(10), Instant(30));

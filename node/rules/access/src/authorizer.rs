@@ -128,7 +128,8 @@ impl Authorizer {
     ///
     /// Takes a few microseconds for each ACL, so build it once for all shards.
     pub fn new(super_users: SuperUsers, allow_if_no_acl: bool, image: &Image) -> Self {
-        let (grants, protected) = (grants(image.acls.values()), protected(allow_if_no_acl, image));
+        let grants = grants(image.acls.values());
+        let protected = protected(allow_if_no_acl, image);
         Self { super_users, allow_if_no_acl, grants: grants.collect(), protected }
     }
 

@@ -173,7 +173,8 @@ mod tests {
 
     /// A log with this many lines, and the mark of each.
     fn log(count: u64) -> (Vec<u8>, Vec<Mark>) {
-        let (mut recorder, mut lines) = (Recorder::new(1, Mark::default(), 1), Vec::new());
+        let mut recorder = Recorder::new(1, Mark::default(), 1);
+        let mut lines = Vec::new();
         let marks = (1..=count).map(|at| {
             recorder.lost(Timestamp(0), at, Timestamp(0), "", &mut lines);
             recorder.last()
@@ -305,7 +306,8 @@ mod tests {
 
     #[test]
     fn the_log_says_which_lines_it_has_removed() {
-        let (mut recorder, mut lines) = (Recorder::new(1, Mark::default(), 1), Vec::new());
+        let mut recorder = Recorder::new(1, Mark::default(), 1);
+        let mut lines = Vec::new();
         recorder.started(Timestamp(0), None, &mut lines);
         recorder.started(Timestamp(0), None, &mut lines);
         let left = lines.len();

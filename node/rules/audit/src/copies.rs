@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn each_whole_line_is_copied_once_however_the_file_is_cut() {
-        let (mut recorder, mut file) = (Recorder::new(7, Mark::default(), 1), Vec::new());
+        let mut recorder = Recorder::new(7, Mark::default(), 1);
+        let mut file = Vec::new();
         (0..5).for_each(|_| recorder.stopped(Timestamp(0), &mut file));
         for cut in 0..file.len() {
             let first = ToCopy::find(&file[..cut], 1, 4);

@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn the_end_of_a_long_file_is_enough() {
-        let (mut file, mut last) = (Vec::new(), Mark::default());
+        let mut file = Vec::new();
+        let mut last = Mark::default();
         while file.len() < 2 * TAIL_BYTES {
             last = write(last, "\"event\":\"a\"", &mut file);
         }

@@ -109,7 +109,9 @@ impl Gate {
         let minute = now.0.div_euclid(REPEAT_MS);
         if minute != self.minute || is_end {
             let renewed = CLIENT_BYTES_MAX.saturating_mul(minute.abs_diff(self.minute) as usize);
-            (self.minute, self.total_bytes, self.seen) = (minute, 0, BTreeSet::new());
+            self.minute = minute;
+            self.total_bytes = 0;
+            self.seen = BTreeSet::new();
             self.budgets.retain(|(kind, _), Budget { who, used_bytes, suppressed }| {
                 if *suppressed > 0 {
                     let fields = who.put("suppressed").text("kind", kind);
@@ -167,7 +169,8 @@ mod tests {
     }
 
     fn denied(user: &str, name: String) -> Event {
-        let (operation, resource) = (AclOperation::Describe, AclResource::Topic);
+        let operation = AclOperation::Describe;
+        let resource = AclResource::Topic;
         Event::Denied(who(user), Action { api: "Metadata", operation, resource, name })
     }
 
@@ -206,7 +209,8 @@ mod tests {
 
     #[test]
     fn repeats_use_no_budget() {
-        let (mut gate, event) = (Gate::default(), denied("app", "t".into()));
+        let mut gate = Gate::default();
+        let event = denied("app", "t".into());
         assert_eq!((0..1000).filter(|_| gate.admits(&event)).count(), 1);
         assert!(gate.admits(&denied("app", "u".into())));
         let repeated = Summary::Repeated { fields: event.fields(), count: 999 };

@@ -102,7 +102,8 @@ impl<'a> Line<'a> {
 
     /// Whether it comes after the line with the mark `last`.
     pub fn follows(&self, last: Mark) -> Result<(), Misfit> {
-        let (expected, found) = (last.number + 1, self.number);
+        let expected = last.number + 1;
+        let found = self.number;
         if found != expected {
             return Err(Misfit::Number { expected, found });
         }

@@ -28,7 +28,8 @@ pub struct Recorder {
 impl Recorder {
     /// Continues the log of a node behind `last`. The same access to data has one line in `access_ms`.
     pub fn new(node: i32, last: Mark, access_ms: i64) -> Self {
-        let (repeats, accesses) = (Repeats::new(REPEAT_MS), Repeats::new(access_ms));
+        let repeats = Repeats::new(REPEAT_MS);
+        let accesses = Repeats::new(access_ms);
         Self { node, last, repeats, accesses, again: VecDeque::new() }
     }
 
@@ -39,7 +40,8 @@ impl Recorder {
 
     /// Adds a line for an event, unless the same event had one lately.
     pub fn event(&mut self, time: Timestamp, event: &Event, lines: &mut Vec<u8>) {
-        let (fields, number) = (event.fields(), self.last.number + 1);
+        let fields = event.fields();
+        let number = self.last.number + 1;
         let is_new = match event {
             Event::Change(..) => true,
             Event::Access(..) => {
@@ -135,7 +137,8 @@ mod tests {
     }
 
     fn written(add: impl FnOnce(&mut Recorder, &mut Vec<u8>)) -> String {
-        let (mut recorder, mut lines) = (Recorder::new(1, Mark::default(), 3_600_000), Vec::new());
+        let mut recorder = Recorder::new(1, Mark::default(), 3_600_000);
+        let mut lines = Vec::new();
         add(&mut recorder, &mut lines);
         String::from_utf8(lines).unwrap()
     }

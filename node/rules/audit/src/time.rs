@@ -9,7 +9,8 @@ const CYCLE_MS: i64 = 146_097 * 86_400_000;
 /// Such as `2026-03-01T12:00:00.250Z`. A time before 1970 is written as the beginning of that year.
 pub fn utc(time: Timestamp) -> String {
     // jiff ends at the year 9999, and a record may have any timestamp.
-    let (cycles, ms) = (time.0.max(0) / CYCLE_MS, time.0.max(0) % CYCLE_MS);
+    let cycles = time.0.max(0) / CYCLE_MS;
+    let ms = time.0.max(0) % CYCLE_MS;
     let at = jiff::Timestamp::from_millisecond(ms).expect("it is before the year 2370");
     let at = Offset::UTC.to_datetime(at);
     let year = i64::from(at.year()) + 400 * cycles;

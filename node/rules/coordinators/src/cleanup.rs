@@ -323,7 +323,8 @@ impl Group {
             let exists = match known {
                 Some((same, exists)) if same == asked => exists,
                 _ => {
-                    let (cluster, id) = (rules.cluster, value.topic_id);
+                    let cluster = rules.cluster;
+                    let id = value.topic_id;
                     cluster.has_topic(topic, id)
                         || (cluster.kept_topic(id).is_some() && cluster.topic(topic).is_none())
                 }

@@ -71,7 +71,9 @@ impl Groups {
             classic.hear_from(&commit.member, now.clock);
         }
         let write = self.writes.next();
-        let (mut records, mut keys, mut results) = (Vec::new(), Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut keys = Vec::new();
+        let mut results = Vec::new();
         for topic in &commit.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for one in &topic.partitions {
@@ -172,7 +174,8 @@ impl Groups {
         else {
             return false;
         };
-        let (offsets, loaded) = (&group.offsets, WriteId::UNCOMMITTED);
+        let offsets = &group.offsets;
+        let loaded = WriteId::UNCOMMITTED;
         match &fetch.topics {
             None => offsets.any_awaits(loaded),
             Some(topics) => topics.iter().any(|topic| {
@@ -279,7 +282,9 @@ impl Groups {
             }
         };
         let write = self.writes.next();
-        let (mut records, mut keys, mut results) = (Vec::new(), Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut keys = Vec::new();
+        let mut results = Vec::new();
         for (topic, partitions) in &delete.topics {
             let subscribed = group.kind.is_subscribed_to(topic);
             let error = subscribed.then_some(Error::GroupSubscribedToTopic);

@@ -366,8 +366,8 @@ pub(crate) fn may_commit<M: Profile, P>(
         return Ok(());
     }
     let member = members.get(&commit.member).ok_or(Error::UnknownMemberId)?;
-    let (is_classic, knows_epochs) =
-        (member.metadata.is_classic(), commit.knows_epochs(in_transaction));
+    let is_classic = member.metadata.is_classic();
+    let knows_epochs = commit.knows_epochs(in_transaction);
     if !is_classic && !in_transaction && !knows_epochs {
         return Err(Error::UnsupportedVersion);
     }

@@ -57,7 +57,8 @@ impl Groups {
 
     /// Creates a classic group for its first member. It replaces a group of another type that has no members here.
     fn create_classic_group(&mut self, id: RequestId, join: JoinGroup, step: &mut Step<'_>) {
-        let (key, now) = (join.group.clone(), step.now);
+        let key = join.group.clone();
+        let now = step.now;
         let mut group = Box::new(ClassicGroup::new(key.clone(), now.wall));
         let turn = &mut turn(&self.config, &mut self.writes, now, step.effects);
         group.join(id, join, turn);

@@ -44,8 +44,9 @@ impl Footprint {
         members: usize,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let (owner, before, after) =
-            (self.owner(id), self.rest + self.members, self.rest + members);
+        let owner = self.owner(id);
+        let before = self.rest + self.members;
+        let after = self.rest + members;
         let fits = match self.borrowed {
             Some(borrowed) => memory.admits_with_reserve(owner, before, after, borrowed),
             None => memory.admits(owner, before, after),

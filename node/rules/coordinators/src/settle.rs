@@ -23,7 +23,8 @@ use flowstone_types::{Now, ProducerId};
 
 impl Groups {
     pub(crate) fn durable(&mut self, now: Now, through: WriteId, effects: &mut Vec<Effect>) {
-        (self.is_stalled, self.is_overdue) = (false, false);
+        self.is_stalled = false;
+        self.is_overdue = false;
         while let Some((write, then)) = self.writes.take_oldest(through) {
             match then {
                 Then::Created { .. } | Then::Emptied => {}

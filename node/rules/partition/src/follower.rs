@@ -567,7 +567,8 @@ impl<A, W> Replica<A, W> {
     /// durably.
     fn follow_watermarks(&mut self, effects: &mut Vec<Effect<A, W>>) {
         let Role::Follower(follower) = &self.role else { return };
-        let (high, start) = (follower.leader_high_watermark, follower.leader_log_start);
+        let high = follower.leader_high_watermark;
+        let start = follower.leader_log_start;
         let has_copies = !self.rules.is_rewritten || self.log.durable >= high;
         let high = high.min(self.log.durable);
         if high > self.high_watermark {

@@ -362,7 +362,8 @@ impl<A, W> Replica<A, W> {
         epochs: &impl EpochCache,
     ) -> Result<FollowerAnswer, Refused> {
         self.check_leader_epoch(fetch.leader_epoch)?;
-        let (leader, log) = (self.leader_or_refused()?, &self.log);
+        let leader = self.leader_or_refused()?;
+        let log = &self.log;
         let Some(follower) = leader.follower(fetch.node) else {
             // The follower is not in our assignment. If its request has our leader epoch, it knows
             // a newer assignment that will still arrive here.
@@ -446,7 +447,8 @@ impl<A, W> Replica<A, W> {
     /// records between the two may already be committed. The controller must also accept it. While this leader steps
     /// down, a new member could become its successor, and needs the same records as the others.
     fn expand_isr(&mut self, node: NodeId, effects: &mut Vec<Effect<A, W>>) {
-        let (me, high_watermark) = (self.me, self.high_watermark);
+        let me = self.me;
+        let high_watermark = self.high_watermark;
         let at_successors = self.end_at_successors();
         let Role::Leader(leader) = &mut self.role else { return };
         let may_join = leader.follower(node).is_some_and(|follower| {
@@ -463,7 +465,10 @@ impl<A, W> Replica<A, W> {
 
     /// Removes replicas from the ISR that have not been caught up for `replica.lag.time.max.ms`.
     fn shrink_isr(&mut self, effects: &mut Vec<Effect<A, W>>) {
-        let (me, end, now, lag) = (self.me, self.log.end, self.now, self.rules.lag_time_max);
+        let me = self.me;
+        let end = self.log.end;
+        let now = self.now;
+        let lag = self.rules.lag_time_max;
         let Role::Leader(leader) = &mut self.role else { return };
         if !leader.isr.is_settled() {
             return;
@@ -562,7 +567,8 @@ impl<A, W> Replica<A, W> {
         brokers: &impl Brokers,
         effects: &mut Vec<Effect<A, W>>,
     ) {
-        let (me, now) = (self.me, self.now);
+        let me = self.me;
+        let now = self.now;
         let Role::Leader(leader) = &mut self.role else { return };
         leader.assign(told, me, brokers, &self.rules, now);
         // Metadata with an unchanged partition epoch only repeats the controller's last answer. It
@@ -607,7 +613,8 @@ impl<A, W> Replica<A, W> {
     }
 
     pub(crate) fn tick_leader(&mut self, effects: &mut Vec<Effect<A, W>>) {
-        let (now, half_lag) = (self.now, self.rules.lag_time_max / 2);
+        let now = self.now;
+        let half_lag = self.rules.lag_time_max / 2;
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(request) = leader.isr.retry(now) {
             effects.push(Effect::AlterPartition(request));

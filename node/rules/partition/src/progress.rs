@@ -79,7 +79,9 @@ impl Progress {
     pub(crate) fn fetched(&mut self, fetch: LastFetch, unanswered: u8) {
         if self.last.is_some_and(|last| last.broker_epoch != fetch.broker_epoch) {
             // The broker has restarted. Its earlier fetches say nothing about this process.
-            (self.last, self.caught_up, self.catching_up) = (None, None, None);
+            self.last = None;
+            self.caught_up = None;
+            self.catching_up = None;
             self.arrivals.fill(None);
         }
         let caught_up = if fetch.received >= fetch.leader_end {
@@ -90,7 +92,8 @@ impl Progress {
         };
         self.arrivals.copy_within(..FETCHES_IN_FLIGHT_MAX - 1, 1);
         self.arrivals[0] = Some((fetch.leader_end, fetch.at));
-        let (earlier, latest) = (self.catching_up.take(), caught_up.map(|at| (fetch.received, at)));
+        let earlier = self.catching_up.take();
+        let latest = caught_up.map(|at| (fetch.received, at));
         for (offset, at) in earlier.into_iter().chain(latest) {
             if offset <= fetch.end {
                 self.caught_up = self.caught_up.max(Some(at));

@@ -336,7 +336,8 @@ impl<A, W> Replica<A, W> {
     /// Stops once a possible successor has reached `it.end` in time. If none has, the next moment begins with a new end.
     fn await_catch_up(&mut self, mut it: StepDown, effects: &mut Vec<Effect<A, W>>) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let (waited, afterwards) = (self.now.since(it.began), leader.hand_over.afterwards);
+        let waited = self.now.since(it.began);
+        let afterwards = leader.hand_over.afterwards;
         let wants_best = waited < BEST_SUCCESSOR_WAIT;
         let successor = leader
             .possible_successors()
@@ -352,7 +353,8 @@ impl<A, W> Replica<A, W> {
         let has_deadline = matches!(afterwards, Afterwards::ShutsDown | Afterwards::MayBeCancelled);
         if is_settled && (is_near || (gives_up && has_deadline)) {
             leader.hand_over.successors.retain(|node| successor.is_none_or(|it| it == *node));
-            (it.end, it.leaves_acks) = (self.log.end, acks_lag && may_leave_acks);
+            it.end = self.log.end;
+            it.leaves_acks = acks_lag && may_leave_acks;
             it.enter(Stage::Stopped, self.now);
             self.set_step_down(Some(it), effects);
             self.advance_step_down(effects);

@@ -57,7 +57,8 @@ impl<A, W> Waits<A, W> {
 
     /// The same acknowledgements as other values, and no wake-ups.
     pub fn map_acks<B, V>(self, mut map: impl FnMut(A) -> B) -> Waits<B, V> {
-        let (committed, durable) = (self.committed.map(&mut map), self.durable.map(map));
+        let committed = self.committed.map(&mut map);
+        let durable = self.durable.map(map);
         Waits { committed, durable, changes: self.changes, ..Waits::new() }
     }
 
@@ -253,7 +254,8 @@ impl<W> Bell<W> {
     }
 
     fn ring<A>(&mut self, effects: &mut Vec<Effect<A, W>>) {
-        (self.forgotten, self.earliest) = (0, Instant::NEVER);
+        self.forgotten = 0;
+        self.earliest = Instant::NEVER;
         effects.extend(self.waiting.drain(..).filter_map(|(.., wake)| wake.map(Effect::Wake)));
     }
 

@@ -90,7 +90,8 @@ fn a_produce_and_a_fetch_allocate_nothing() {
         let told = round(&mut replica, &mut effects);
         assert_eq!(told, 3, "the high watermark, the acknowledgement, the wake-up");
     }
-    let (took, after) = (began.elapsed(), ALLOCATIONS.get());
+    let took = began.elapsed();
+    let after = ALLOCATIONS.get();
     println!("{:?} a round", took / ROUNDS);
     assert_eq!(after, before);
 }

@@ -145,7 +145,9 @@ impl Planner {
     pub fn moved(&mut self, moves: &[Move]) {
         for Move { id, to, .. } in moves {
             if let Some(it) = self.partitions.get_mut(id) {
-                (it.owner, it.retry_at, it.retry_pause) = (*to, Instant(0), Duration::ZERO);
+                it.owner = *to;
+                it.retry_at = Instant(0);
+                it.retry_pause = Duration::ZERO;
             }
         }
     }
@@ -163,7 +165,8 @@ impl Planner {
             for PartitionLoad { id, operations, bytes } in &load.partitions {
                 let it = self.partitions.entry(*id).or_default();
                 it.latest = (operations * OPERATION_BYTES + bytes) * 1000 / ms;
-                (it.owner, it.used) = (shard, now);
+                it.owner = shard;
+                it.used = now;
                 it.reports += 1;
                 demand.bytes += bytes * 1000 / ms;
             }
@@ -197,10 +200,12 @@ impl Planner {
 
     /// Gives each partition with steady traffic a shard. Returns whether anything has changed.
     fn place(&mut self, is_new_width: bool) -> bool {
-        let (width, mut has_changed) = (self.width(), false);
+        let width = self.width();
+        let mut has_changed = false;
         for (id, it) in &mut self.partitions {
             if it.is_steady() && (is_new_width || it.place.is_none()) {
-                (it.place, has_changed) = (Some(self.shards.of(*id, width)), true);
+                it.place = Some(self.shards.of(*id, width));
+                has_changed = true;
             }
         }
         let placed = self.partitions.iter().filter_map(|(id, it)| Some((*id, it.place?, it.work)));

@@ -43,7 +43,8 @@ impl Shards {
 
     /// The width for a load that needs `count` shards: a power of two, or all shards once it needs all CPUs.
     pub(crate) fn round_up(&self, count: u64) -> usize {
-        let (count, all) = (count.next_power_of_two() as usize, self.all.len());
+        let count = count.next_power_of_two() as usize;
+        let all = self.all.len();
         if count > 1 && count >= self.cpus.min(all) { all } else { count }
     }
 }

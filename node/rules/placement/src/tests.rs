@@ -48,7 +48,8 @@ impl Broker {
         for _ in 0..seconds {
             let mut loads = vec![ShardLoad::default(); self.shards];
             for (index, owner) in self.owners.iter().enumerate() {
-                let (rate, load) = (rate(index), &mut loads[*owner]);
+                let rate = rate(index);
+                let load = &mut loads[*owner];
                 let operations = u64::from(rate);
                 let used =
                     PartitionLoad { id: id(index), operations, bytes: operations * self.bytes };
@@ -74,7 +75,8 @@ impl Broker {
 
     /// Limits a shard's load to what it can do in a second. An operation that finds the shard idle ends a sleep.
     fn carry(&self, load: &mut ShardLoad) {
-        let (second, wanted) = (1_000_000, load.busy.as_micros() as u64);
+        let second = 1_000_000;
+        let wanted = load.busy.as_micros() as u64;
         let busy = wanted.min(second);
         for it in &mut load.partitions {
             it.operations = it.operations * busy / wanted;

@@ -99,7 +99,8 @@ impl Width {
         if count < self.count {
             self.overloaded_reports = 0;
         }
-        (self.count, self.spare) = (count, None);
+        self.count = count;
+        self.spare = None;
     }
 
     /// The shards that so many percent of a demand need.

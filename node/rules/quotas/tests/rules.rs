@@ -40,7 +40,8 @@ fn a_burst_of_ten_windows_is_free_and_the_rest_is_waited_for() {
 fn a_client_that_waits_as_long_as_it_is_told_has_the_rate_of_its_quota() {
     let mut paces = Paces::new(Window { samples: 2, size: SECOND });
     let pace = paces.share(quota(Kind::Produce, "a", 1_000_000.0), 1, at(0));
-    let (mut now, mut bytes) = (0, 0);
+    let mut now = 0;
+    let mut bytes = 0;
     while now < 100_000 {
         paces.tick(at(now));
         bytes += 64 << 10;
@@ -79,7 +80,8 @@ fn another_rate_begins_anew() {
 fn time_is_waited_for_one_window_at_most() {
     let mut paces = Paces::new(WINDOW);
     let mut share = |kind| paces.share(quota(kind, "a", 1e9), 1, at(0));
-    let (time, bytes) = (share(Kind::Request), share(Kind::Produce));
+    let time = share(Kind::Request);
+    let bytes = share(Kind::Produce);
     assert_eq!(time.take(100_000_000_000, at(0)), SECOND);
     assert_eq!(time.take(0, at(1000)), ms(0), "the rest is forgiven");
     assert_eq!(bytes.take(100_000_000_000, at(0)), SECOND * 90);
@@ -174,10 +176,12 @@ fn addresses_have_their_own_rate_or_the_default() {
     let mut image = Image::default();
     let rates = [(Some("10.0.0.1"), 1.0), (Some("2001:DB8::1"), 2.0), (Some("host"), 3.0)];
     for (name, value) in rates.into_iter().chain([(None, 4.0)]) {
-        let (entity_type, entity_name) = ("ip".into(), name.map(Into::into));
+        let entity_type = "ip".into();
+        let entity_name = name.map(Into::into);
         let entity = EntityData { entity_type, entity_name, ..EntityData::default() };
         let key = "connection_creation_rate".into();
-        let (entity, default) = (vec![entity], ClientQuotaRecord::default());
+        let entity = vec![entity];
+        let default = ClientQuotaRecord::default();
         let record = ClientQuotaRecord { entity, key, value, ..default };
         image.apply(record.into(), &mut Delta::default()).unwrap();
     }

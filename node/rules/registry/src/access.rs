@@ -67,7 +67,8 @@ impl Deciding<'_> {
         &self,
         questions: impl Iterator<Item = impl FnOnce() -> Question>,
     ) -> Step<Vec<bool>> {
-        let (mut answers, mut open) = (Vec::new(), BTreeSet::new());
+        let mut answers = Vec::new();
+        let mut open = BTreeSet::new();
         for question in questions {
             self.step(1)?;
             let Access::Answers(known) = self.situation.access else {

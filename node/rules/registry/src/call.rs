@@ -271,7 +271,8 @@ impl Query {
                 format!("The parameter {name} is not a number."),
             )),
         };
-        let (offset, limit) = (positive("offset")?, positive("limit")?);
+        let offset = positive("offset")?;
+        let limit = positive("limit")?;
         Ok(all.into_iter().skip(offset.unwrap_or(0)).take(limit.unwrap_or(default_limit)).collect())
     }
 }

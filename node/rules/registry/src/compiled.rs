@@ -68,7 +68,8 @@ impl Compiled {
             .map(Arc::new);
         let own_bytes = result.as_ref().map_or_else(|why| why.0.len(), |it| it.memory_bytes());
         let bytes = own_bytes + stored.memory_bytes() + 2 * size_of::<Entry>();
-        let (key, links) = (Arc::as_ptr(stored).addr(), table.links.clone());
+        let key = Arc::as_ptr(stored).addr();
+        let links = table.links.clone();
         let entry =
             Entry { stored: stored.clone(), links, result: result.clone(), bytes, was_used: true };
         let evicted = self.lock().insert(key, entry, self.bytes_max);

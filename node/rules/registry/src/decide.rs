@@ -105,7 +105,8 @@ fn run(
     situation: &Situation<'_>,
     is_quick: bool,
 ) -> Option<Result<Decision, Vec<Question>>> {
-    let (steps, work_bytes) = (Cell::new(0), Cell::new(0));
+    let steps = Cell::new(0);
+    let work_bytes = Cell::new(0);
     let deciding =
         Deciding { call, situation, table: situation.table, is_quick, steps, work_bytes };
     Some(match deciding.route() {

@@ -13,7 +13,8 @@ pub fn outline(format: Format, text: &str) -> u32 {
         return declared_names(text.as_bytes());
     }
     // A start does this for each schema, so it is one pass over the bytes.
-    let (mut sum, mut word) = (0, 0);
+    let mut sum = 0;
+    let mut word = 0;
     for &byte in text.as_bytes() {
         if is_word(byte) {
             word = mix(word, byte);
@@ -27,7 +28,9 @@ pub fn outline(format: Format, text: &str) -> u32 {
 
 /// The package, and the names of messages, enums, fields and values. Comments, options and the names of types do not count.
 fn declared_names(mut rest: &[u8]) -> u32 {
-    let (mut sum, mut first, mut last): (u32, &[u8], &[u8]) = (0, b"", b"");
+    let mut sum: u32 = 0;
+    let mut first: &[u8] = b"";
+    let mut last: &[u8] = b"";
     while let Some(&byte) = rest.first() {
         let through = |end: &[u8]| {
             let at = rest[1..].windows(end.len()).position(|it| it == end);
@@ -57,7 +60,8 @@ fn declared_names(mut rest: &[u8]) -> u32 {
 
 fn is_word(byte: u8) -> bool {
     static IS_WORD: [bool; 256] = {
-        let (mut all, mut byte) = ([false; 256], 0);
+        let mut all = [false; 256];
+        let mut byte = 0;
         while byte < 128 {
             all[byte] = (byte as u8).is_ascii_alphanumeric() || byte as u8 == b'_';
             byte += 1;
@@ -74,7 +78,8 @@ const fn mix(hash: u32, byte: u8) -> u32 {
 const fn hash_of(mut word: &[u8]) -> u32 {
     let mut hash = 0;
     while let [byte, rest @ ..] = word {
-        (hash, word) = (mix(hash, *byte), rest);
+        hash = mix(hash, *byte);
+        word = rest;
     }
     hash
 }

@@ -96,7 +96,8 @@ impl Stored {
             md5.consume([1]);
             md5.consume(part);
         }
-        let (guid, lookup_hash) = (md5.finalize().0, OnceLock::new());
+        let guid = md5.finalize().0;
+        let lookup_hash = OnceLock::new();
         Self { id: 0, format, text, guid, references, metadata, rule_set, lookup_hash }
     }
 

@@ -106,9 +106,11 @@ impl BatchCheck {
             Place::Shard => Limits { batch_bytes_max: SHARD_BATCH_BYTES_MAX, ..Limits::default() },
             Place::Thread => Limits::default(),
         };
-        let (topic, validation) = (Arc::clone(&self.topic), self.validation);
+        let topic = Arc::clone(&self.topic);
+        let validation = self.validation;
         let check_of = |part| PartCheck::new(&topic, validation, part, schemas, place);
-        let (mut keys, mut values) = (check_of(Part::Key), check_of(Part::Value));
+        let mut keys = check_of(Part::Key);
+        let mut values = check_of(Part::Value);
         let (all, unopened) = match records(&self.batch, &limits) {
             Ok(all) => (Some(all), None),
             Err(error) => (None, Some(Err(error))),
@@ -148,7 +150,8 @@ impl BatchCheck {
     }
 
     fn add(&mut self, refuses: bool, why: &str) {
-        let (index, faults) = (self.done as i32, &mut self.faults);
+        let index = self.done as i32;
+        let faults = &mut self.faults;
         faults.count += 1;
         let text = || format!("record {index} of the batch {why}");
         if refuses {

@@ -69,7 +69,8 @@ impl SharePartition {
     ) -> Vec<Acquired> {
         let until = now.after(limits.lock);
         let mut taking = Taking { ask, until, acquired: Vec::new(), count: 0, stop: i64::MAX };
-        let (mut at, mut has_archived) = (from, false);
+        let mut at = from;
+        let mut has_archived = false;
         for LogBatch { offsets, is_deliverable } in batches {
             if taking.count >= ask.records_max || at >= taking.stop {
                 break;

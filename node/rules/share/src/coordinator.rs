@@ -207,7 +207,8 @@ impl ShareStates {
             ((ShareUpdateValue::KEY, key), Some(value)) => {
                 let value: ShareUpdateValue = read_value(value)?;
                 let entry = self.entries.entry(read_key(key)?).or_default();
-                (entry.updates, entry.is_in_use) = (entry.updates.saturating_add(1), true);
+                entry.updates = entry.updates.saturating_add(1);
+                entry.is_in_use = true;
                 entry.stored.leader_epoch = entry.stored.leader_epoch.max(value.leader_epoch);
                 entry.stored.apply(&Update {
                     start_offset: value.start_offset,
@@ -341,7 +342,8 @@ impl ShareStates {
         };
         let value = records::numbered(0, &value);
         turn.log.append(write_key(ShareUpdateValue::KEY, key), Some(value))?;
-        (entry.stored, entry.updates) = (stored, entry.updates + 1);
+        entry.stored = stored;
+        entry.updates += 1;
         entry.count(key, &self.memory);
         self.records += 1;
         Ok(())
@@ -410,7 +412,8 @@ impl ShareStates {
                 self.records = usize::try_from(turn.log.end().0 - before.0).unwrap_or(0);
                 return Some(Prune { before });
             };
-            let (key, stored) = (key.clone(), entry.stored.clone());
+            let key = key.clone();
+            let stored = entry.stored.clone();
             let written = if (turn.exists)(key.partition) {
                 self.snapshot(&key, stored, turn)
             } else {
@@ -419,7 +422,8 @@ impl ShareStates {
             written.ok()?; // The next pass begins anew.
             last = Some(key);
         }
-        (self.pass, self.due) = (Some((before, last)), Some(turn.now.clock));
+        self.pass = Some((before, last));
+        self.due = Some(turn.now.clock);
         None
     }
 

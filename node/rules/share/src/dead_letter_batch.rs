@@ -50,7 +50,9 @@ impl DeadLetterSource {
         now: Timestamp,
     ) -> DeadLetterBatch {
         let mut originals = self.records(bytes_max).peekable();
-        let (mut batch, mut end, mut not_copied) = (BatchBuilder::new(Offset::ZERO), 0, 0);
+        let mut batch = BatchBuilder::new(Offset::ZERO);
+        let mut end = 0;
+        let mut not_copied = 0;
         let each = waiting.iter().flat_map(|all| all.offsets.clone().map(move |it| (it, all)));
         for (offset, letters) in each.take_while(|(offset, _)| *offset < self.end) {
             while originals.next_if(|record| record.offset.0 < offset).is_some() {}
@@ -62,7 +64,8 @@ impl DeadLetterSource {
             let mut original = originals.peek().filter(|record| record.offset.0 == offset);
             let mut bytes = bytes_alone(original);
             if bytes > bytes_max {
-                (original, bytes) = (None, bytes_alone(None));
+                original = None;
+                bytes = bytes_alone(None);
             }
             let grown = batch.len() + bytes - HEADER_LEN + LATER_RECORD_BYTES;
             if !batch.is_empty() && grown > bytes_max.min(DEAD_LETTER_BATCH_BYTES) {
@@ -100,8 +103,9 @@ impl DeadLetterSource {
             Cause::Rejected => "Offset rejected by client.",
             Cause::DeliveryLimit => "Offset delivery count exceeded the threshold.",
         };
-        let (partition, offset, deliveries) =
-            (self.partition.to_string(), offset.to_string(), letters.deliveries.to_string());
+        let partition = self.partition.to_string();
+        let offset = offset.to_string();
+        let deliveries = letters.deliveries.to_string();
         let headers = [
             ("__dlq.errors.topic", Some(self.topic.as_bytes())),
             ("__dlq.errors.partition", Some(partition.as_bytes())),

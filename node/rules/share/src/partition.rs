@@ -181,7 +181,8 @@ impl SharePartition {
             return None;
         }
         self.sent = self.version;
-        let (mut batches, mut complete) = (Vec::new(), 0_i64);
+        let mut batches = Vec::new();
+        let mut complete = 0_i64;
         for span in self.spans.iter_mut() {
             if span.state.is_done() {
                 complete += span.len();
@@ -204,7 +205,8 @@ impl StateBatch {
 
 impl Span {
     pub(crate) fn set(&mut self, state: State) {
-        (self.state, self.is_dirty) = (state, true);
+        self.state = state;
+        self.is_dirty = true;
     }
 
     /// Ends the delivery of records that were not processed.
@@ -220,7 +222,8 @@ impl Span {
         let is_last = self.deliveries >= limits.deliveries_max;
         if is_last {
             self.give_up(limits, false);
-            let (first_offset, last_offset) = (self.first, self.end - 1);
+            let first_offset = self.first;
+            let last_offset = self.end - 1;
             let all = exhausted.get_or_insert(Exhausted { records: 0, first_offset, last_offset });
             all.records += self.len();
             all.first_offset = all.first_offset.min(first_offset);

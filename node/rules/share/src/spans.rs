@@ -147,7 +147,8 @@ impl Spans {
         self.has_archiving = self.list.front().is_some_and(|span| span.state.is_archiving());
         let mut kept = 0;
         for at in 1..self.list.len() {
-            let (span, last) = (self.list[at], &mut self.list[kept]);
+            let span = self.list[at];
+            let last = &mut self.list[kept];
             if (last.state, last.deliveries) == (span.state, span.deliveries) {
                 last.end = span.end;
                 last.is_dirty |= span.is_dirty;

@@ -84,7 +84,8 @@ pub(crate) fn combine<'a>(
 ) -> Vec<StateBatch> {
     let mut edges = Vec::new();
     for batch in batches {
-        let (first, end) = (batch.first_offset.max(start), batch.last_offset.saturating_add(1));
+        let first = batch.first_offset.max(start);
+        let end = batch.last_offset.saturating_add(1);
         let rank = (batch.is_done(), batch.delivery_count, batch.delivery_state);
         if first < end {
             edges.extend([(first, rank, 1), (end, rank, -1)]);
@@ -93,7 +94,8 @@ pub(crate) fn combine<'a>(
     edges.sort_unstable();
     let mut combined: Vec<StateBatch> = Vec::new();
     // How many batches of each rank cover the offsets from `from` on.
-    let (mut open, mut from) = (BTreeMap::<(bool, i16, i8), i32>::new(), start);
+    let mut open = BTreeMap::<(bool, i16, i8), i32>::new();
+    let mut from = start;
     for (offset, rank, change) in edges {
         if let Some((&(_, count, state), _)) = open.last_key_value().filter(|_| from < offset) {
             match combined.last_mut() {

@@ -337,7 +337,8 @@ mod tests {
 
     #[test]
     fn the_largest_item_is_refused_first_and_may_keep_its_size() {
-        let (memory, large) = (StateMemory::new(LIMIT), owner("g-1", 1, 1));
+        let memory = StateMemory::new(LIMIT);
+        let large = owner("g-1", 1, 1);
         let _charge = counted(&memory, large, 70_000);
         assert!(!memory.admits(large, 70_000, 70_001));
         assert!(memory.admits(large, 70_000, 70_000));
@@ -347,8 +348,10 @@ mod tests {
 
     #[test]
     fn the_reserve_is_limited_and_is_returned() {
-        let (memory, item) = (StateMemory::with_reserve(LIMIT, 10_000), owner("g", 1, 1));
-        let (mut charge, mut borrowed) = (counted(&memory, item, 100), Charge::default());
+        let memory = StateMemory::with_reserve(LIMIT, 10_000);
+        let item = owner("g", 1, 1);
+        let mut charge = counted(&memory, item, 100);
+        let mut borrowed = Charge::default();
         let flood = counted(&memory, item, LIMIT);
         while memory.admits_with_reserve(
             item,

@@ -160,7 +160,8 @@ impl Admission {
         if is_raised || (access == Access::ShutOut && self.access != access) {
             self.suspect();
         }
-        (self.led_epoch, self.access) = (led_epoch, access);
+        self.led_epoch = led_epoch;
+        self.access = access;
         match (&self.stage, led_epoch) {
             (Stage::Suspect, _) if is_raised && end == Offset::ZERO => self.opened(end),
             (Stage::Unconfirmed | Stage::Refused(_), None) => self.opened(end),
@@ -240,7 +241,8 @@ impl Admission {
         (history, stored): (History<'_>, &Reconciliation),
         is_preferred: bool,
     ) -> Decision<Offset> {
-        let (end, diverged) = (log.history.end, |it| Decision::Refuse(Conflict::Diverged(it)));
+        let end = log.history.end;
+        let diverged = |it| Decision::Refuse(Conflict::Diverged(it));
         // Apache Kafka deletes the oldest segments without a marker.
         let first = stored.counted.first().map_or(history.end, |it| it.base);
         if end <= stored.start {
@@ -285,7 +287,8 @@ impl Admission {
             Decision::Continue((epoch, end)) => Stage::Continuing(epoch, end),
             Decision::Agree => Stage::Open,
         };
-        (self.unconfirmed_from, self.is_loss_accepted) = (None, false);
+        self.unconfirmed_from = None;
+        self.is_loss_accepted = false;
     }
 
     fn take_unconfirmed(&mut self, from: Option<Offset>) {
@@ -387,7 +390,8 @@ mod tests {
 
     #[test]
     fn producers_wait_until_the_store_has_been_unresponsive_for_three_seconds() {
-        let (mut it, second) = (leader(10, Waiting), |at| START.after(Duration::from_secs(at)));
+        let mut it = leader(10, Waiting);
+        let second = |at| START.after(Duration::from_secs(at));
         assert!(!it.admit(END, true, StoreHealth::Up, START));
         it.store_answered(second(2));
         assert_eq!(
@@ -480,7 +484,8 @@ mod tests {
 
     #[test]
     fn a_log_gives_way_only_to_a_store_that_has_its_local_records() {
-        let (opened, continues) = (leader(10, Holding), Decision::Continue(Offset::ZERO));
+        let opened = leader(10, Holding);
+        let continues = Decision::Continue(Offset::ZERO);
         assert_eq!(continuation(&opened, 10, 1, [20, 30]), continues);
         assert_eq!(
             continuation(&opened, 10, 1, [9, 20]),

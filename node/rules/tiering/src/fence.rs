@@ -194,7 +194,9 @@ pub struct Fence {
 impl Fence {
     /// The fence could not be read. A running copy may not have reached the store either, or may take it over meanwhile.
     pub fn interrupt(&mut self, now: Instant) {
-        (self.read_since, self.token, self.changes) = (None, None, 0);
+        self.read_since = None;
+        self.token = None;
+        self.changes = 0;
         let unread_for = now.since(self.read_at);
         if self.access == Access::Holding && unread_for >= FenceObject::ANSWER_TIME_MAX {
             self.access = Access::Waiting;
@@ -217,7 +219,8 @@ impl Fence {
         let (process, token) = found.brokers.get(&me.id).copied().unwrap_or_default();
         let wait = found.answer_time();
         if process == me.incarnation {
-            (self.read_since, self.changes) = (None, 0);
+            self.read_since = None;
+            self.changes = 0;
             let is_writer = found.writer == me.incarnation;
             return self.hold(is_writer || me.has_news || unchanged_for >= wait);
         }
@@ -230,8 +233,8 @@ impl Fence {
             // A new cluster with the same id has lower offsets.
             self.access = Access::Waiting;
         }
-        let (is_outdated, is_told) =
-            (!me.tokens.knows(token), me.cluster.contains(&found.outdated));
+        let is_outdated = !me.tokens.knows(token);
+        let is_told = me.cluster.contains(&found.outdated);
         let is_ignored = self.changes >= WRITES_MAX && read_for >= WRITES_MAX * wait;
         if is_of_copy || is_outdated || is_told || is_ignored {
             self.access = Access::ShutOut;
@@ -298,7 +301,8 @@ mod tests {
     fn reads_with(
         found: impl IntoIterator<Item = (Option<FenceObject>, Vec<(String, String)>)>,
     ) -> String {
-        let (mut fence, tokens) = (Fence::default(), Tokens(vec![OWN]));
+        let mut fence = Fence::default();
+        let tokens = Tokens(vec![OWN]);
         let me = FenceReader {
             id: NodeId(1),
             incarnation: ME,

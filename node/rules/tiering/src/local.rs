@@ -48,8 +48,10 @@ impl LocalSegments<'_> {
         config: &TopicTiering,
         now: Timestamp,
     ) -> Result<Option<Offset>, Undated> {
-        let (mut left, mut end) = (self.segments.iter().map(|it| it.bytes).sum::<u64>(), None);
-        let (bytes_max, age_ms_max) = (config.local_retention_bytes, config.local_retention_ms);
+        let mut left = self.segments.iter().map(|it| it.bytes).sum::<u64>();
+        let mut end = None;
+        let bytes_max = config.local_retention_bytes;
+        let age_ms_max = config.local_retention_ms;
         for (segment, offsets) in self.all().filter(|(_, offsets)| !offsets.is_empty()) {
             left -= segment.bytes;
             let is_expired = (bytes_max >= 0 && left >= bytes_max as u64)
@@ -115,7 +117,8 @@ fn is_due(
     config: &TopicTiering,
     now: Timestamp,
 ) -> Result<bool, Undated> {
-    let (lag_ms, lag_bytes) = (config.copy_lag_ms, config.copy_lag_bytes);
+    let lag_ms = config.copy_lag_ms;
+    let lag_bytes = config.copy_lag_bytes;
     let has_waited = lag_ms == 0
         || (lag_ms < 0 && lag_bytes < 0)
         || (lag_bytes >= 0 && later_bytes >= lag_bytes as u64)

@@ -133,7 +133,8 @@ pub fn reconcile(
     // A trim may have passed the local start during the listing.
     let log = &LeaderView { local_start: log.local_start.max(log.start), ..*log };
     let mut found = Reconciliation::default();
-    let (mut usable, mut described) = (Vec::new(), Vec::new());
+    let mut usable = Vec::new();
+    let mut described = Vec::new();
     for stored in segments {
         let Some(summary) = stored.summary else { continue };
         let epoch = summary.last_epoch();

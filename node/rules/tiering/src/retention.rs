@@ -14,7 +14,8 @@ pub fn retained_start(
     lost_end: Offset,
     now: Timestamp,
 ) -> Offset {
-    let (mut start, local_start) = (found.start, local.segments[0].base);
+    let mut start = found.start;
+    let local_start = local.segments[0].base;
     let remote_end = found.described.last().map_or(local_start, |it| it.end);
     let bytes = found.bytes() + local.bytes_from(remote_end);
     let bytes_max = u64::try_from(config.retention_bytes).ok();

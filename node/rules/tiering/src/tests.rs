@@ -127,7 +127,8 @@ impl Sut {
         lost_end: i64,
     ) -> i64 {
         let config = LogConfig { retention_ms, retention_bytes, ..LogConfig::default() };
-        let (found, segments) = (self.reconcile(start), segments(&[30, 40, 50]));
+        let found = self.reconcile(start);
+        let segments = segments(&[30, 40, 50]);
         let tiers = (&found, &local(&segments, 40));
         retained_start(&config, tiers, Offset(lost_end), Timestamp(100)).0
     }
@@ -277,7 +278,8 @@ fn an_offset_among_100_000_segments_takes_a_few_calls() {
     for (base, calls_max) in [(even, 3), (growing, 24), (shrinking, 24)] {
         let mut sut = Sut::with((0..100_000).map(|at| (base(at), base(at + 1))));
         for at in [0, 400, 49_999, 50_000, 50_100, 77_777, 99_999] {
-            (sut.catalogue, sut.calls) = (Catalogue::default(), 0);
+            sut.catalogue = Catalogue::default();
+            sut.calls = 0;
             assert_eq!(
                 sut.near(base(at + 1) - 1, Wanted::Records, ONE_EPOCH),
                 Some((base(at), base(at + 1)))
@@ -298,7 +300,8 @@ fn a_large_segment_is_found_behind_many_small_ones() {
 #[test]
 fn the_cache_file_saves_calls_for_reads_but_proves_no_copy() {
     let mut sut = Sut::with((0..20).map(|at| (at * 10, at * 10 + 10)));
-    let (found, segment) = (sut.reconcile(0), sut.segment(Offset(55)));
+    let found = sut.reconcile(0);
+    let segment = sut.segment(Offset(55));
     let mut file = sut.catalogue.take_cache().unwrap();
     assert!(sut.catalogue.take_cache().is_none() && found.counted.len() == 20);
     let mut next = Sut { catalogue: Catalogue::from_cache(&file).unwrap(), ..Sut::default() };

@@ -43,11 +43,13 @@ pub enum Found {
 impl Walk {
     /// Passes the batches before the wanted ones. `windows` have the segment's bytes from [`Walk::position`] on.
     pub fn advance(&mut self, mut windows: &[impl AsRef<[u8]>]) -> Found {
-        let (mut at, mut taken) = (0, 0);
+        let mut at = 0;
+        let mut taken = 0;
         let mut next = self.clone();
         let end = loop {
             while let Some(first) = windows.first().map(AsRef::as_ref).filter(|it| it.len() <= at) {
-                (at, windows) = (at - first.len(), &windows[1..]);
+                at -= first.len();
+                windows = &windows[1..];
             }
             let room = if taken == 0 { usize::MAX } else { self.bytes_max.saturating_sub(taken) };
             let header = match next.check(windows, at, room) {
@@ -80,7 +82,9 @@ impl Walk {
         };
         let raw = header_at(windows, at).ok_or(Found::Needs(HEADER_LEN))?;
         let header = BatchHeader::parse(&raw).map_err(|_| Found::Damage)?;
-        let (bytes, base, last) = (header.total_len(), header.base_offset, header.last_offset());
+        let bytes = header.total_len();
+        let base = header.base_offset;
+        let last = header.last_offset();
         let is_in_order = self.follows.map_or(base < self.wanted.start, |follows| base >= follows);
         if !is_in_order || bytes > rest || !(base..self.segment_end).contains(&last) {
             return Err(Found::Damage);
@@ -152,7 +156,8 @@ mod tests {
     /// KAFKA-15388: reads were stuck in the gaps that compaction had left.
     #[test]
     fn gaps_are_passed_wherever_the_windows_end() {
-        let (bytes, size) = (segment(&[2, 4, 10]), segment(&[0]).len());
+        let bytes = segment(&[2, 4, 10]);
+        let size = segment(&[0]).len();
         for window in 1..2 * size {
             let read = |wanted| run(walk(&bytes, 20, wanted), &bytes, window);
             assert_eq!(read(0..20), (0, Found::Batches(size, Offset(4))));
@@ -164,7 +169,8 @@ mod tests {
 
     #[test]
     fn only_the_first_batch_exceeds_the_limit() {
-        let (bytes, size) = (segment(&[0, 2, 4, 6]), segment(&[0]).len());
+        let bytes = segment(&[0, 2, 4, 6]);
+        let size = segment(&[0]).len();
         for (bytes_max, count) in [(0, 1), (2 * size - 1, 1), (2 * size, 2), (usize::MAX, 3)] {
             let found = Walk { bytes_max, ..walk(&bytes, 8, 0..6) }.advance(&[&bytes]);
             assert_eq!(found, Found::Batches(count * size, Offset(2 * count as i64)));
@@ -173,7 +179,8 @@ mod tests {
 
     #[test]
     fn no_flipped_bit_makes_a_reader_skip() {
-        let (whole, size) = (segment(&[0, 2, 4, 6]), segment(&[0]).len());
+        let whole = segment(&[0, 2, 4, 6]);
+        let size = segment(&[0]).len();
         // Nothing protects the leader epoch, at bytes 12 to 15.
         for bit in (0..whole.len() * 8).filter(|bit| !(12..16).contains(&(bit / 8 % size))) {
             let mut bytes = whole.clone();

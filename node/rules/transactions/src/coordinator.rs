@@ -225,7 +225,8 @@ impl Transactions {
 
     /// The result of [`Effect::GetProducerId`]. `None` if the controller gave none.
     pub fn producer_id(&mut self, unused: Option<ProducerId>, turn: &mut Turn<'_>) {
-        (self.is_getting_id, self.unused_id) = (false, unused);
+        self.is_getting_id = false;
+        self.unused_id = unused;
         while unused.is_none() || self.unused_id.is_some() {
             let Some((id, request)) = self.await_id.pop_front() else { return };
             match unused {

@@ -115,7 +115,8 @@ pub struct Transaction {
 impl Transaction {
     /// The next record in `state`, without partitions.
     pub(crate) fn next(&self, state: State, now: Timestamp) -> Self {
-        let (previous_id, partitions) = (self.producer.id, Partitions::new());
+        let previous_id = self.producer.id;
+        let partitions = Partitions::new();
         Self { state, previous_id, next_id: None, partitions, updated: now, ..*self }
     }
 

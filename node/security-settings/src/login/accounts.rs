@@ -71,7 +71,8 @@ impl Accounts {
 /// Whether a broker must not start without credentials for other brokers. As in Kafka, the only broker of a cluster may have a
 /// JAAS line that is for its clients alone. Its replication factors show that it expects no others.
 fn needs_account_for_brokers(config: &Config) -> bool {
-    let (listener, settings) = (&config.inter_broker_listener, &config.settings);
+    let listener = &config.inter_broker_listener;
+    let settings = &config.settings;
     let mechanism =
         config.listener_text(listener, BROKERS_MECHANISM).and_then(SaslMechanism::named);
     let has_line = mechanism.is_some_and(|it| config.mechanism_text(listener, it, JAAS).is_some());

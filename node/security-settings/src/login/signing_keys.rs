@@ -74,7 +74,8 @@ impl SigningKeys {
         {
             let mut state = self.state();
             if state.asked.is_none_or(|asked| now().since(asked) >= ASKED_MIN) {
-                (state.asked, state.is_awaited) = (Some(now()), true);
+                state.asked = Some(now());
+                state.is_awaited = true;
             }
         }
         let until = now().after(WAIT_MAX);
@@ -104,7 +105,8 @@ impl SigningKeys {
             Source::Web(_) => self.times.refresh,
         };
         spawn(async move {
-            let (mut retry, mut has_failed) = (self.times.retry, false);
+            let mut retry = self.times.retry;
+            let mut has_failed = false;
             loop {
                 match (&outcome, has_failed) {
                     (Err(why), false) => {
@@ -151,7 +153,8 @@ impl SigningKeys {
         // Also if there are none: the provider has withdrawn the old ones.
         let end = |expiry: Duration| Timestamp(wall_clock().0 + expiry.as_millis() as i64);
         let mut state = self.state();
-        (state.keys, state.end) = (Arc::new(keys), self.times.expiry.map(end));
+        state.keys = Arc::new(keys);
+        state.end = self.times.expiry.map(end);
         ensure!(!is_empty, "it has no key for signatures by RSA, P-256, P-384, P-521 or Ed25519");
         Ok(())
     }

@@ -214,13 +214,15 @@ struct Loading<'a> {
 
 impl<'a> Loading<'a> {
     fn new(config: &'a Config) -> Self {
-        let (files, values) = (RefCell::default(), RefCell::new(DefaultHasher::new()));
+        let files = RefCell::default();
+        let values = RefCell::new(DefaultHasher::new());
         Self { config, files, values, warnings: Vec::new() }
     }
 
     fn run(mut self) -> Loaded {
         let config = self.config;
-        let (mut entrances, mut failures) = (Vec::new(), BTreeMap::new());
+        let mut entrances = Vec::new();
+        let mut failures = BTreeMap::new();
         let mut fails = |listener: &str, why: &anyhow::Error| {
             let why = config.without_secrets(format!("{why:#}"));
             failures.entry(listener.to_owned()).or_insert(why);

@@ -227,7 +227,8 @@ impl Audit {
     pub async fn changed(&self, client: &Identity, api: Api, changes: Vec<Change>) {
         let Some(post) = &self.post else { return };
         // A request may name a resource any number of times, and must not push its last change out of the queue.
-        let (mut seen, until) = (HashSet::new(), now().after(ROOM_WAIT_MAX));
+        let mut seen = HashSet::new();
+        let until = now().after(ROOM_WAIT_MAX);
         let changes = changes.into_iter().filter(|change| seen.insert(change.clone()));
         for (before, change) in changes.enumerate() {
             if before >= CHANGES_WITHOUT_WAIT && change.may_be_made() {
@@ -292,7 +293,8 @@ impl Post {
 
     /// Returns whether there was room.
     fn queue(&self, event: Event, may_use_reserve: bool) -> bool {
-        let (time, principal) = (wall_clock(), Arc::clone(&event.who().principal));
+        let time = wall_clock();
+        let principal = Arc::clone(&event.who().principal);
         let is_queued = (may_use_reserve || self.mailer.len() < WAITING_MAX - KEPT_FOR_CHANGES)
             && self.mailer.send(Mail::Event(time, event)).is_ok();
         if !is_queued {
@@ -329,7 +331,8 @@ mod tests {
     #[test]
     fn refused_clients_leave_room_for_changes() {
         let way = way();
-        let (audit, client) = (way.of_shard(), client());
+        let audit = way.of_shard();
+        let client = client();
         let post = audit.post.as_ref().unwrap();
         for _ in 0..=WAITING_MAX {
             audit.denied(&client, "Fetch", (AclOperation::Read, AclResource::Topic, "t"));
@@ -348,7 +351,8 @@ mod tests {
     #[test]
     fn an_access_that_was_lost_is_reported_again() {
         let way = way();
-        let (audit, client) = (way.of_shard(), client());
+        let audit = way.of_shard();
+        let client = client();
         let post = audit.post.as_ref().unwrap();
         let read = || audit.access(&client, "Fetch", AclOperation::Read, (Uuid::ZERO, "t"));
         while post.queue(Event::Login(who(&client), "PLAIN"), true) {}

@@ -117,7 +117,8 @@ impl Writer {
             if last.is_none() {
                 let before = open_file(dir, *name).await?;
                 let end = end_of(&before, before.len().await?, *name).await?;
-                (last, torn) = (end.last, end.torn.or(torn));
+                last = end.last;
+                torn = end.torn.or(torn);
             }
         }
         if last.is_none() && newest.first != 1 {
@@ -282,7 +283,8 @@ impl Writer {
     /// How many of the `surplus` oldest files are removed. Recent ones stay while the disk has room: otherwise a client
     /// could erase the log by making changes.
     async fn removable(&self, surplus: usize) -> io::Result<usize> {
-        let (entries, space) = (fs::read_dir(&self.dir).await?, fs::space(&self.dir).await?);
+        let entries = fs::read_dir(&self.dir).await?;
+        let space = fs::space(&self.dir).await?;
         let found = entries.iter().filter_map(|entry| Some((entry.name.parse().ok()?, entry)));
         let found: BTreeMap<FileName, _> = found.collect();
         let recent_since = guarded_clock().0.saturating_sub(self.min_retention_ms);

@@ -151,8 +151,8 @@ impl Exchange {
                     return Ok(Step::Done(Proved::user(&user), message));
                 }
                 let token = users.token(&user).ok_or(ScramError::InvalidCredentials)?;
-                let (principal, ends) =
-                    (token.owner.as_str().into(), Some(Timestamp(token.expiration_timestamp)));
+                let principal = token.owner.as_str().into();
+                let ends = Some(Timestamp(token.expiration_timestamp));
                 Ok(Step::Done(
                     Proved { principal, ends, is_delegated: true, claims: None },
                     message,
@@ -171,7 +171,8 @@ impl Exchange {
 
 /// Answers the first message of SCRAM.
 fn challenge(scram: &Scram, message: &[u8], users: &Users<'_>) -> Result<Step, ScramError> {
-    let (mechanism, key) = (scram.mechanism, scram.secret_key.as_ref());
+    let mechanism = scram.mechanism;
+    let key = scram.secret_key.as_ref();
     let decoys = scram.decoys.of(users.image, number(mechanism), users.cluster_id, key);
     let first = ClientFirst::read(mechanism, message)?;
     if first.is_token {
@@ -216,7 +217,8 @@ fn check_token(bearer: &Arc<Bearer>, message: &[u8], now: Timestamp) -> Result<S
                 Err(Invalid::OtherUser)
             }
             Ok(valid) => {
-                let (ends, claims) = (Some(valid.ends), Some(Claims::new(valid.claims)));
+                let ends = Some(valid.ends);
+                let claims = Some(Claims::new(valid.claims));
                 Ok(Step::Done(Proved { ends, claims, ..Proved::user(&valid.user) }, Vec::new()))
             }
         }
@@ -226,7 +228,8 @@ fn check_token(bearer: &Arc<Bearer>, message: &[u8], now: Timestamp) -> Result<S
 
 /// Answers a message of GSSAPI. The keytab is read for each login, so new keys need no restart.
 fn accept(kerberos: &Arc<Kerberos>, acceptor: Option<Acceptor>, message: &[u8]) -> Step {
-    let (kerberos, message) = (Arc::clone(kerberos), message.to_vec());
+    let kerberos = Arc::clone(kerberos);
+    let message = message.to_vec();
     Step::Slow(slow(move || {
         let acceptor = acceptor.map_or_else(|| Acceptor::new(&kerberos.identity), Ok)?;
         Ok(match acceptor.take(&message)? {

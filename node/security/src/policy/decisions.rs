@@ -164,8 +164,8 @@ impl Decisions {
     /// A hash of what a decision is kept for: the client, the version of the files, and the question.
     fn key(&self, client: &Identity, question: Question<'_>) -> [u8; 32] {
         let subject = *client.remembered.borrow_mut().subject.get_or_insert_with(|| {
-            let (address, claims) =
-                (client.address.ip(), client.claims().map(flowstone_access::Claims::all));
+            let address = client.address.ip();
+            let claims = client.claims().map(flowstone_access::Claims::all);
             let subject = json!([*client.principal, address.to_string(), client.listener, claims]);
             sha256(subject.to_string().as_bytes())
         });
@@ -193,7 +193,8 @@ impl Decisions {
                 let (tell, mut told) = mailbox(1);
                 evaluator.evaluate(input, move |decision| drop(tell.send(decision)));
                 // A client may go while it waits. Its turn lasts until the thread is done with its input.
-                let ((pass_on, decision), turn) = (oneshot(), Rc::clone(turn));
+                let (pass_on, decision) = oneshot();
+                let turn = Rc::clone(turn);
                 spawn(async move { drop((pass_on.send(told.recv().await), turn)) });
                 let decision = decision.await.expect("a task is not cancelled");
                 decision.map_err(|why| Failure::Refused(why.to_string()))
@@ -203,7 +204,9 @@ impl Decisions {
     }
 
     async fn call(&self, server: &Endpoint, limits: Limits, input: &str) -> Result<bool, Failure> {
-        let (began, url, body) = (now(), server.url(), format!("{{\"input\":{input}}}"));
+        let began = now();
+        let url = server.url();
+        let body = format!("{{\"input\":{input}}}");
         let headers = [("Content-Type", "application/json")];
         let Response { status, body } = match server.post(&headers, body.as_bytes(), limits).await {
             Ok(response) => response,

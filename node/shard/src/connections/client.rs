@@ -116,7 +116,8 @@ impl Client {
     /// Logs why its connection is closed. The reason may have a text of the client, which must not start a line of the log.
     pub fn warn_of_close(&self, log: &PeerLog, why: &dyn Display) {
         log.line(|left_out| {
-            let (peer, principal) = (self.address, &*self.principal);
+            let peer = self.address;
+            let principal = &*self.principal;
             let client_id = self.id.as_deref().unwrap_or("");
             let why = printable(&why.to_string());
             warn!(%peer, principal, client_id, left_out, "closed a connection: {why}");

@@ -279,7 +279,9 @@ async fn park(
     buffer: Buffer,
     mut size: usize,
 ) -> io::Result<(Buffer, usize)> {
-    let (wanted, mut spilled, mut piece) = (arriving.bytes(), Spilled::default(), buffer.freeze());
+    let wanted = arriving.bytes();
+    let mut spilled = Spilled::default();
+    let mut piece = buffer.freeze();
     let since = arriving.pause().expect("it has waited for its peer");
     while spilled.bytes() + piece.len() < wanted && spill.append(&mut spilled, piece.clone()).await
     {

@@ -194,10 +194,8 @@ impl Connections {
     /// Why a connection is closed whose client has stopped in the middle of a request or a response, if it is.
     pub fn why_unresponsive(&self, handle: &Handle, now: Instant) -> Option<&'static str> {
         let Handle { arrival, replies, .. } = handle;
-        let (receiving, sending) = (
-            arrival.awaits_peer_since(),
-            replies.sending_since().filter(|_| replies.link_wait.is_waiting()),
-        );
+        let receiving = arrival.awaits_peer_since();
+        let sending = replies.sending_since().filter(|_| replies.link_wait.is_waiting());
         receiving.or(sending)?;
         let is_stuck = self.storage.spill.is_refusing() && self.memory.is_short();
         let has_stopped = |since: Option<Instant>, limit: Option<Duration>| {

@@ -179,7 +179,8 @@ impl<'a> ParkedResponse<'a> {
             at = start;
             while at < end {
                 let bytes = take(&mut parts, PIECE_BYTES.min(end - at));
-                let (len, checksum) = (bytes.len(), crc32_iscsi(&bytes));
+                let len = bytes.len();
+                let checksum = crc32_iscsi(&bytes);
                 let position = first + (at - origin.start) as u64;
                 let extent = Extent { segment: Rc::clone(&segment), position, checksum };
                 let trial = extent.clone();
@@ -329,7 +330,8 @@ impl Piece {
     }
 
     fn encrypted(parts: &[Bytes]) -> Option<Self> {
-        let (bytes, place) = (length(parts), Place::Memory(parts.concat().into()));
+        let bytes = length(parts);
+        let place = Place::Memory(parts.concat().into());
         (bytes > 0).then_some(Self { place, bytes, sent: 0, is_encrypted: true })
     }
 
@@ -365,7 +367,8 @@ impl Extent {
     /// truncation.
     async fn read(&self, bytes: usize) -> io::Result<Bytes> {
         let skip = self.position as usize % PAGE_BYTES;
-        let (buffer, page) = (Buffer::for_read(skip + bytes), self.position - skip as u64);
+        let buffer = Buffer::for_read(skip + bytes);
+        let page = self.position - skip as u64;
         let (result, buffer) = self.segment.file.read_at(buffer, page).await;
         result?;
         if buffer.get(skip..skip + bytes).is_none_or(|it| crc32_iscsi(it) != self.checksum) {

@@ -95,7 +95,8 @@ impl Spill {
                 to.blocks.push(Rc::new(block));
             }
             let block = Rc::clone(&to.blocks[end / BLOCK_BYTES]);
-            let (file, dir) = (Rc::downgrade(&block.file), block.file.dir);
+            let file = Rc::downgrade(&block.file);
+            let dir = block.file.dir;
             let part = bytes.split_to(bytes.len().min(BLOCK_BYTES - used));
             end += part.len();
             let position = block.position + used as u64;

@@ -205,7 +205,9 @@ impl ShardMetrics {
 
     /// Updates the idle share. The shard calls this about once a second.
     pub fn tick(&self) {
-        let (before, at, busy) = (self.idle.get(), now(), busy_nanos());
+        let before = self.idle.get();
+        let at = now();
+        let busy = busy_nanos();
         let passed = at.since(before.looked).as_nanos() as f64;
         if passed > 0.0 {
             let busy_share = busy.saturating_sub(before.busy_nanos) as f64 / passed;

@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn the_age_of_a_record_is_close_and_never_too_high() {
-        let (id, mut history) = (PartitionId { topic: Uuid(1), index: 0 }, EndHistory::default());
+        let id = PartitionId { topic: Uuid(1), index: 0 };
+        let mut history = EndHistory::default();
         let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
         for second in 0..2_000 {
             let mut unread = Unread::default();

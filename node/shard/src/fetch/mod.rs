@@ -75,7 +75,8 @@ pub async fn read(
     let budgets = memory.for_responses(lookup.sender == Sender::Follower);
     let mut early_end = EarlyEnd::new(&limits);
     let mut is_extended = false;
-    let (mut has_waited, mut waited_nanos) = (false, 0);
+    let mut has_waited = false;
+    let mut waited_nanos = 0;
     loop {
         places.refresh(lookup.standpoint(&limits.reader));
         if lookup.sender == Sender::Consumer && permissions.needs_foresight() {

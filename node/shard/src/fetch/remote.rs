@@ -77,12 +77,14 @@ impl RemoteReads {
         let count = self.by_owner.len();
         let mut coming: Vec<Answer<Results>> = Vec::with_capacity(count);
         for (owner, reads) in self.by_owner {
-            let (first, mut need) = (&reads[0], reads.iter().map(RemoteRead::need).sum::<usize>());
+            let first = &reads[0];
+            let mut need = reads.iter().map(RemoteRead::need).sum::<usize>();
             if first.has.is_none() {
                 let of_first = if first.room.is_its_turn { first.need() } else { 0 };
                 need = need.min(of_first.max(memory.left() / (count - coming.len())));
             }
-            let (allowed, reader) = (memory.allow(need), reader.clone());
+            let allowed = memory.allow(need);
+            let reader = reader.clone();
             let work = move |owner: &Rc<Shard>| {
                 read_here(Rc::clone(owner), reader, reads, allowed, wants_all)
             };

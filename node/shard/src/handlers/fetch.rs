@@ -128,7 +128,8 @@ pub(super) async fn answer(
 fn large_reads(places: &Places<PartitionKey>, reads: &[ReadResult]) -> Vec<(*const u8, Origin)> {
     let large = places.due().zip(reads).filter_map(|(place, read)| {
         let parts = &read.as_ref().ok().filter(|it| it.bytes >= ORIGIN_BYTES_MIN)?.parts;
-        let (id, from) = (place.found().ok()?.id, Offset(place.wanted.offset));
+        let id = place.found().ok()?.id;
+        let from = Offset(place.wanted.offset);
         let longest = (0..parts.len()).max_by_key(|at| parts[*at].len())?;
         let [start, bytes] = [&parts[..longest], parts].map(|it| it.iter().map(Bytes::len).sum());
         Some((parts[longest].as_ptr(), Origin { id, from, start, bytes }))
@@ -138,7 +139,8 @@ fn large_reads(places: &Places<PartitionKey>, reads: &[ReadResult]) -> Vec<(*con
 
 /// Finds the positions of the results of `large_reads` in the `parts` of the encoded response.
 fn origins(large: Vec<(*const u8, Origin)>, parts: &[Bytes]) -> Vec<Origin> {
-    let (mut parts, mut end) = (parts.iter(), 0);
+    let mut parts = parts.iter();
+    let mut end = 0;
     let found = large.into_iter().map_while(|(address, origin)| {
         let longest = parts.find(|part| {
             end += part.len();
@@ -244,7 +246,8 @@ fn consumer(shard: &Shard, client: &Client, request: &FetchRequest) -> Reader {
 
 fn wanted(request: &FetchRequest) -> impl Iterator<Item = Wanted<PartitionKey>> {
     request.topics.iter().flat_map(|topic| {
-        let (name, id) = (own(&topic.topic), topic.topic_id);
+        let name = own(&topic.topic);
+        let id = topic.topic_id;
         topic.partitions.iter().map(move |partition| Wanted {
             key: key(&name, id, partition.partition),
             offset: LogEnd::of(&partition.unknown_tags)

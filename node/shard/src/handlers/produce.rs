@@ -184,7 +184,8 @@ pub(super) async fn answer(request: ProduceRequest, call: Call<'_>) -> Pending {
     shard.node.status.record_flow.note(began);
     shard.connections.produced.update(|it| it + client.limits.request_bytes as u64);
     let last_refusal = client.last_refusal.clone();
-    let (shard, arrived) = (Rc::clone(shard), client.arrived(began));
+    let shard = Rc::clone(shard);
+    let arrived = client.arrived(began);
     pin_in_place(move || async move {
         begun.answer(&shard, began).await;
         let response = begun.response.with_throttle_time_ms(throttle_ms);
@@ -529,7 +530,8 @@ async fn commit_all(
     appended: Vec<(Position, Appending)>,
     until: Instant,
 ) -> Outcomes {
-    let (mut outcomes, mut last) = (Vec::with_capacity(appended.len()), LastBatch::default());
+    let mut outcomes = Vec::with_capacity(appended.len());
+    let mut last = LastBatch::default();
     for (position, one) in appended {
         let outcome = match one {
             Ok((appended, mut waits)) => {

@@ -133,7 +133,8 @@ fn note(
     why: &dyn Display,
 ) {
     shard.metrics.symptoms.borrow_mut().note(now(), kind, format!("topic {topic}"), || {
-        let (id, host) = (kept(client.id.as_deref().unwrap_or("")), client.address.ip());
+        let id = kept(client.id.as_deref().unwrap_or(""));
+        let host = client.address.ip();
         format!("{verb} a batch of client {id:?} at {host}: {}", kept(&why.to_string()))
     });
 }

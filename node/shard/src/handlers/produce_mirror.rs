@@ -129,8 +129,11 @@ type Appended = Result<(Offset, Acknowledged), Refusal>;
 
 /// Runs on the partition's shard. The topic's state is read there, so no batch follows a promotion.
 fn append(shard: &Shard, Write { id, kind, batches }: Write, until: Instant) -> Appended {
-    let (partition, settings) = (shard.replicas.get(id)?, shard.view.settings(id.topic)?);
-    let (topic, state, before) = (&settings.topic, settings.mirror_state, partition.log.log_end());
+    let partition = shard.replicas.get(id)?;
+    let settings = shard.view.settings(id.topic)?;
+    let topic = &settings.topic;
+    let state = settings.mirror_state;
+    let before = partition.log.log_end();
     let refuse = |text: String| Err(Refusal::new(ErrorCode::PolicyViolation, text));
     let offset = match (kind, state) {
         (MirrorWrite::Batches { source, from }, MirrorState::Following) => {
@@ -176,7 +179,8 @@ fn fill(response: &mut ProduceResponse, (topic, at): Place, outcome: Result<Offs
     match outcome {
         Ok(offset) => answer.base_offset = offset.0,
         Err(refusal) => {
-            (answer.base_offset, answer.error_code) = (-1, refusal.code as i16);
+            answer.base_offset = -1;
+            answer.error_code = refusal.code as i16;
             answer.error_message = refusal.message.map(string);
         }
     }

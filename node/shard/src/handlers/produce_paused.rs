@@ -21,7 +21,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 pub async fn wait(shard: &Rc<Shard>, ids: impl Iterator<Item = PartitionId>) {
     let until = now().after(WAIT_MAX);
     let wait = move |owner: &Rc<Shard>, id, ()| {
-        let (partition, node) = (owner.replicas.find(id), Arc::clone(&owner.node));
+        let partition = owner.replicas.find(id);
+        let node = Arc::clone(&owner.node);
         let asked = partition.as_ref().and_then(|it| it.ask_followers());
         async move {
             let Some((partition, asked)) = partition.zip(asked) else { return };

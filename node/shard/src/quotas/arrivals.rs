@@ -27,7 +27,8 @@ impl Arrivals {
     /// None yet.
     pub fn new(shard: &Shard) -> Self {
         let of_listener = shard.quotas.paces.borrow().of_connections();
-        let (addresses, state) = (AddressRates::default(), 0);
+        let addresses = AddressRates::default();
+        let state = 0;
         Self { of_listener, addresses, state, delayed: Semaphore::new(DELAYED_MAX) }
     }
 
@@ -68,7 +69,8 @@ impl Arrivals {
     fn take_of_address(&mut self, shard: &Shard, socket: &Connection) -> Result<(), Duration> {
         let state = shard.quotas.state();
         if self.state != state {
-            (self.state, self.addresses) = (state, AddressRates::of(&shard.view.image()));
+            self.state = state;
+            self.addresses = AddressRates::of(&shard.view.image());
         }
         let Some(quota) = self.addresses.quota(socket.peer().ip()) else { return Ok(()) };
         let pace = shard.quotas.paces.borrow_mut().share(quota, state, now());

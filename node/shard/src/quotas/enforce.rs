@@ -67,7 +67,8 @@ pub fn charge(
     if limits.paces.is_empty() && !limits.is_throttled() {
         return 0;
     }
-    let (now, bytes) = (now(), bytes());
+    let now = now();
+    let bytes = bytes();
     let paces = limits.paces.iter().filter(|(kind, _)| kinds.contains(kind));
     let taken = paces.map(|(kind, pace)| match kind {
         Kind::Request => pace.take(shard.quotas.worked().as_nanos() as u64, now),
@@ -87,7 +88,9 @@ pub fn admit_fetch(shard: &Shard, client: &Client, bytes: impl FnOnce() -> usize
     if limits.paces.is_empty() {
         return true;
     }
-    let (now, bytes, of_bytes) = (now(), bytes() as u64, limits.pace(Kind::Fetch));
+    let now = now();
+    let bytes = bytes() as u64;
+    let of_bytes = limits.pace(Kind::Fetch);
     let has_waited = limits.was_refused.take() && !limits.is_throttled();
     if bytes == 0 || has_waited && !is_over_fetch_quota(client) {
         limits.throttle(now, of_bytes.map(|pace| pace.take(bytes, now)).unwrap_or_default());

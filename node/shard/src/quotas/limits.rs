@@ -92,7 +92,8 @@ impl Limits {
 
     /// Notes what was looked up.
     pub fn set(&mut self, state: u64, paces: Vec<(Kind, Arc<Pace>)>) {
-        (self.state, self.paces) = (state, paces);
+        self.state = state;
+        self.paces = paces;
     }
 
     /// The quota of this kind.

@@ -128,7 +128,8 @@ impl Stages {
     /// Notes that `socket` has taken so many responses in one send, which `began` then.
     #[inline]
     pub(crate) fn note_sent(&self, timed: Timed, count: usize, began: Instant, socket: &Stream) {
-        let (stage, ended) = (Stage::ResponseSend, turn_began());
+        let stage = Stage::ResponseSend;
+        let ended = turn_began();
         let nanos = ended.0 - began.0;
         let mut times = self.times.borrow_mut();
         (0..count).for_each(|_| times.record(timed, stage, nanos));

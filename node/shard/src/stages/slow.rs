@@ -63,19 +63,22 @@ impl SlowLog {
 
     #[cold]
     pub fn note(&mut self, slow: Slow) {
-        let (Slow { timed, nanos, wait, .. }, now) = (slow, turn_began());
+        let Slow { timed, nanos, wait, .. } = slow;
+        let now = turn_began();
         *self.counts.entry(wait.cause.name()).or_default() += 1;
         let first = Recent { latest: slow, at: now, count: 0, log_due: now, left_out: 0 };
         let recent = self.recent.entry((timed, wait.cause)).or_insert(first);
-        (recent.latest, recent.at, recent.count) = (slow, now, recent.count + 1);
+        recent.latest = slow;
+        recent.at = now;
+        recent.count += 1;
         if now < recent.log_due {
             recent.left_out += 1;
             return;
         }
         recent.log_due = now.after(LOG_EVERY);
         let left_out = std::mem::take(&mut recent.left_out);
-        let (request, [total_ms, wait_ms]) =
-            (timed.name(), [nanos, wait.nanos].map(|it| it / 1_000_000));
+        let request = timed.name();
+        let [total_ms, wait_ms] = [nanos, wait.nanos].map(|it| it / 1_000_000);
         info!(
             stage = wait.stage.name(),
             cause = wait.cause.name(),

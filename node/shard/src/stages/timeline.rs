@@ -56,7 +56,8 @@ impl Timeline {
     /// The batch at `position` was the last one to be acknowledged, by shard `owner`.
     #[inline]
     pub fn committed(&mut self, owner: usize, position: Position, wait: CommitWait) {
-        let (cause, nanos) = (Cause::Shard(owner as u16), self.count(Stage::Local, wait.began));
+        let cause = Cause::Shard(owner as u16);
+        let nanos = self.count(Stage::Local, wait.began);
         self.compare(Wait { stage: Stage::Local, cause, nanos }, Some(position), None);
         let local = self.count(Stage::Local, wait.durable);
         let remote = self.count(Stage::Remote, wait.ended);
@@ -74,7 +75,8 @@ impl Timeline {
         waited_nanos: u64,
         reads: &[ReadResult],
     ) -> Self {
-        let (mut timeline, now) = (Self::new(shard, queued_nanos, began), turn_began());
+        let mut timeline = Self::new(shard, queued_nanos, began);
+        let now = turn_began();
         timeline.count(Stage::Remote, Instant(began.0 + waited_nanos));
         let nanos = timeline.count(Stage::Local, now);
         if nanos > 0 {
@@ -135,7 +137,9 @@ impl Timeline {
     #[inline]
     fn compare(&mut self, wait: Wait, position: Option<Position>, ended: Option<Instant>) {
         if wait.nanos > self.longest.nanos {
-            (self.longest, self.position, self.longest_ended) = (wait, position, ended);
+            self.longest = wait;
+            self.position = position;
+            self.longest_ended = ended;
         }
     }
 }
@@ -155,7 +159,8 @@ mod tests {
 
     #[test]
     fn the_longest_wait_names_the_cause() {
-        let (disk, follower) = (Cause::Write(0), Cause::Follower(Some(NodeId(5))));
+        let disk = Cause::Write(0);
+        let follower = Cause::Follower(Some(NodeId(5)));
         assert_eq!(produce(0, [99, 150, 160], disk), ([0, 50, 10, 0], Stage::Local, disk));
         assert_eq!(
             produce(0, [101, 110, 160], follower),

@@ -35,7 +35,8 @@ impl Times {
 
     /// How many of these requests have ever passed a stage, and their times in the last one to two windows.
     pub fn of(&self, requests: &[Timed], stage: Stage) -> (u64, Histogram) {
-        let (mut earlier, mut recent) = (0, Histogram::default());
+        let mut earlier = 0;
+        let mut recent = Histogram::default();
         for timed in requests.iter().map(|it| *it as usize) {
             earlier += self.earlier[timed][stage as usize];
             recent.add(&self.newer[timed][stage as usize]);

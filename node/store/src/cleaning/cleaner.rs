@@ -95,7 +95,8 @@ impl Cleaner {
     pub fn reconfigure(&self, settings: CleanerSettings) {
         let mut shared = self.lock();
         if shared.settings != settings {
-            (shared.settings, shared.paid_at) = (settings, Instant::default());
+            shared.settings = settings;
+            shared.paid_at = Instant::default();
         }
     }
 
@@ -133,7 +134,8 @@ impl Cleaner {
             shared.queue.push_back(ticket);
             ticket
         };
-        let (permit, since) = (PassPermit { cleaner: self.clone(), ticket }, now());
+        let permit = PassPermit { cleaner: self.clone(), ticket };
+        let since = now();
         while is_wanted() {
             let may_run = {
                 let shared = self.lock();
@@ -166,7 +168,8 @@ impl Cleaner {
     pub(super) fn passed(&self, duration: Duration, utilization: f64) {
         let stats = &mut self.lock().stats;
         stats.passes += 1;
-        (stats.last_duration, stats.last_utilization) = (duration, utilization);
+        stats.last_duration = duration;
+        stats.last_utilization = utilization;
     }
 
     pub(super) fn abandoned(&self) {

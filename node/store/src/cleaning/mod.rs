@@ -101,7 +101,8 @@ impl Cleaning {
 
     /// Ends the pause after a pass that has failed, because a segment was repaired.
     pub fn try_again(&mut self) {
-        (self.not_before, self.is_uncleanable) = (Instant::default(), false);
+        self.not_before = Instant::default();
+        self.is_uncleanable = false;
     }
 
     /// The name of the checkpoint file, if a truncation to `to` must remove it.
@@ -225,7 +226,8 @@ impl Store {
 
     /// Begins the same for one log directory, unless it is under way or `log.cleaner.backoff.ms` has not passed.
     pub(crate) fn begin_cleaning(&self, at: usize, time: Timestamp) {
-        let (disk, cleaner) = (&self.shard().disks[at], &self.shard().config.cleaner);
+        let disk = &self.shard().disks[at];
+        let cleaner = &self.shard().config.cleaner;
         let is_time = |since| now().since(since) >= cleaner.settings().backoff;
         if !disk.cleaned_at.get().is_none_or(is_time) {
             return;
@@ -235,7 +237,8 @@ impl Store {
         if self.compacted_in(at).is_empty() {
             return;
         }
-        let (store, clock) = (self.clone(), Clock { time, at: now() });
+        let store = self.clone();
+        let clock = Clock { time, at: now() };
         spawn(async move {
             let has_more = store.clean_in(at, clock).await;
             store.shard().disks[at].cleaned_at.set((!has_more).then(now));
@@ -261,7 +264,8 @@ impl Store {
         }
         due.sort_by(|a, b| b.0.cmp(&a.0).then(b.1.total_cmp(&a.1)));
         let round = self.shard().config.cleaner.settings().backoff.max(ROUND_MIN);
-        let (mut has_more, mut since) = (false, None);
+        let mut has_more = false;
+        let mut since = None;
         for (is_urgent, _, log) in due {
             if !is_urgent && now().since(*since.get_or_insert_with(now)) > round {
                 return true;
@@ -282,7 +286,8 @@ impl Store {
         for log in self.shard().logs.borrow().values() {
             let state = log.0.state.borrow();
             let Some(config) = state.core.config().compaction else { continue };
-            let (backlog, cleaning) = (state.backlog(&config, time), &state.cleaning);
+            let backlog = state.backlog(&config, time);
+            let cleaning = &state.cleaning;
             if cleaning.is_uncleanable {
                 let dir = self.shard().config.dirs[log.0.dir()].path();
                 usage.uncleanable.push((dir.to_owned(), backlog.dirty_bytes()));
@@ -291,10 +296,8 @@ impl Store {
             usage.dirty_ratio_max = usage.dirty_ratio_max.max(backlog.dirty_ratio());
             let delay_ms = state.oldest_dirty(&backlog).map(|it| config.delay_ms(it, time));
             usage.delay_ms_max = usage.delay_ms_max.max(delay_ms.unwrap_or(0));
-            let (kept_from, held_from) = (
-                config.kept_from(state.committed()),
-                cleaning.expiry.below().max(state.core.start()),
-            );
+            let kept_from = config.kept_from(state.committed());
+            let held_from = cleaning.expiry.below().max(state.core.start());
             let mut horizons = cleaning.checkpoint.horizons.iter();
             usage.held_back +=
                 usize::from(horizons.any(|it| it.is_due(kept_from, time) && it.last >= held_from));
@@ -345,7 +348,8 @@ struct Due {
 }
 
 fn next_pass(log: &Inner, time: Timestamp) -> Option<Due> {
-    let (config, state) = (compaction(log)?, log.state.borrow());
+    let config = compaction(log)?;
+    let state = log.state.borrow();
     let mut backlog = state.backlog(&config, time);
     let replicated = state.cleaning.expiry.below().min(backlog.first_dirty);
     let expirable_below = replicated.min(config.kept_from(state.committed()));
@@ -380,7 +384,8 @@ async fn prepare_cleaning(log: &Rc<Inner>, time: Timestamp) -> Result<(), Stop> 
     let _reading = log.tasks.begin(Activity::Read).await;
     let dirty: Vec<Span> = {
         let state = log.state.borrow();
-        let (spans, end) = (state.core.spans(), state.cleanable_end());
+        let spans = state.core.spans();
+        let end = state.cleanable_end();
         spans.filter(|span| span.end > first_dirty && span.end <= end).collect()
     };
     let read = async {
@@ -404,7 +409,8 @@ async fn prepare_cleaning(log: &Rc<Inner>, time: Timestamp) -> Result<(), Stop> 
 
 /// The time of a segment's first batch; that of its arrival if the batch has none, or a later one.
 async fn first_timestamp(log: &Inner, span: &Span) -> Result<Timestamp, StorageError> {
-    let (base, created) = (span.segment.base, span.segment.created);
+    let base = span.segment.base;
+    let created = span.segment.created;
     let file = log.shard.file(log, base, false).await?;
     let (result, page) = file.read_at(Buffer::with_capacity(PAGE_BYTES), 0).await;
     result.map_err(StorageError::io(Action::Read, &log.log_path(base)))?;
@@ -415,7 +421,8 @@ async fn first_timestamp(log: &Inner, span: &Span) -> Result<Timestamp, StorageE
 /// Logs why a pass ended early, and sets the time of the next attempt.
 fn cleaning_stopped(log: &Inner, stop: &Stop) {
     let path = log.path();
-    let (path, error) = (path.display(), stop);
+    let path = path.display();
+    let error = stop;
     let retry = match stop {
         Stop::Outdated | Stop::Storage(StorageError::Closed) => return,
         Stop::Storage(error) if error.is_failed_write() => {

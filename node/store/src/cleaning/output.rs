@@ -77,7 +77,8 @@ impl<'a> Output<'a> {
         if !self.buffer.is_empty() {
             self.write_buffer().await?;
         }
-        let (file, path) = (&self.file, &self.path);
+        let file = &self.file;
+        let path = &self.path;
         file.set_len(cleaned.bytes).await.map_err(StorageError::io(Action::Cut, path))?;
         file.sync().await.map_err(StorageError::io(Action::Flush, path))?;
         let aborted = cleaned.aborted.encode();
@@ -85,9 +86,11 @@ impl<'a> Output<'a> {
         let mut indexes =
             vec![(FileKind::OffsetIndex, index.encode()), (FileKind::TimeIndex, times.encode())];
         indexes.extend(segment.has_aborted.then_some((FileKind::TransactionIndex, aborted)));
-        let (log, base) = (self.pass.log, segment.base);
+        let log = self.pass.log;
+        let base = segment.base;
         let _step = self.pass.step().await?;
-        let (dir, kinds) = (log.path(), indexes.iter().map(|it| it.0).collect::<Vec<_>>());
+        let dir = log.path();
+        let kinds = indexes.iter().map(|it| it.0).collect::<Vec<_>>();
         for (kind, bytes) in indexes {
             let path = dir.join(cleaned_file(base, kind));
             let file = create(&path, false).await?;

@@ -94,7 +94,9 @@ impl<'a> Pass<'a> {
     }
 
     async fn clean(&self, due: Due, time: Timestamp) -> Result<bool, Stop> {
-        let (log, cleaner, began) = (self.log, &self.log.shard.config.cleaner, now());
+        let log = self.log;
+        let cleaner = &self.log.shard.config.cleaner;
+        let began = now();
         let (rules, checkpoint) = begin(log, &due);
         let mut left = &due.backlog.spans[..];
         let cleanable = left.last().expect("a log that is due has segments").end;
@@ -106,15 +108,17 @@ impl<'a> Pass<'a> {
         let (keys, mut group_bytes, sweep) = if due.only_expires {
             (0, 0, Sweep::of_expired(checkpoint, rules, time))
         } else {
-            let (keys_max, secret) =
-                ((cleanable.0 - checkpoint.first_dirty.0) as u64, random_bytes());
+            let keys_max = (cleanable.0 - checkpoint.first_dirty.0) as u64;
+            let secret = random_bytes();
             let keys =
                 offload(move || KeyMap::new(keys_max, map_bytes, settings.load_factor, secret));
             let mapping = self.map(&due.backlog, keys.await).await?;
             (mapping.keys(), rules.segment_bytes, Sweep::new(mapping, rules))
         };
-        let (end, mut sweep) = (sweep.end(), Lent(Some(Box::new(sweep))));
-        let (mut bytes_before, mut bytes_after) = (0, 0);
+        let end = sweep.end();
+        let mut sweep = Lent(Some(Box::new(sweep)));
+        let mut bytes_before = 0;
+        let mut bytes_after = 0;
         loop {
             left = &left[left.partition_point(|span| span.end <= self.log_start())..];
             let Some(group) = groups(left, end, group_bytes).next() else { break };
@@ -123,7 +127,8 @@ impl<'a> Pass<'a> {
             sweep.get().begin_group(group, &open, self.clock.now());
             let cleaned = self.clean_group(group, bytes, &mut sweep).await;
             if let Some(cleaned_bytes) = self.unless_deleted(&group[0], cleaned)? {
-                (bytes_before, bytes_after) = (bytes_before + bytes, bytes_after + cleaned_bytes);
+                bytes_before += bytes;
+                bytes_after += cleaned_bytes;
                 left = &left[group.len()..];
             } else {
                 sweep.get().abandon_group();
@@ -181,7 +186,8 @@ impl<'a> Pass<'a> {
         }
         sweep.get().begin_output(base);
         let modified = group[group.len() - 1].segment.modified;
-        let (mut output, mut cleaned) = (Output::create(self, base, bytes).await?, Vec::new());
+        let mut output = Output::create(self, base, bytes).await?;
+        let mut cleaned = Vec::new();
         let mut write = async |sweep: &mut Sweep| {
             for piece in sweep.take_output() {
                 match piece {
@@ -216,7 +222,8 @@ impl<'a> Pass<'a> {
         stage: &mut Lent<S>,
         after: &mut impl AsyncFnMut(&mut S) -> Result<(), Stop>,
     ) -> Result<bool, Stop> {
-        let (log, base) = (self.log, span.segment.base);
+        let log = self.log;
+        let base = span.segment.base;
         loop {
             let start = self.log_start();
             if span.end <= start {
@@ -228,7 +235,8 @@ impl<'a> Pass<'a> {
                 break;
             }
         }
-        let (path, direct) = (log.log_path(base), log.shard.config.direct_io);
+        let path = log.log_path(base);
+        let direct = log.shard.config.direct_io;
         let file = File::open(&path, OpenOptions { direct, ..OpenOptions::default() }).await;
         let file = file.map_err(StorageError::io(Action::Open, &path))?;
         let mut reader = SpanReader::new(*span);
@@ -257,7 +265,8 @@ impl<'a> Pass<'a> {
 
     /// Reports the damage, if that is why `reader` has stopped.
     fn read_failed(&self, span: &Span, reader: &SpanReader, stop: Stop) -> Stop {
-        let (offset, path) = (reader.next_offset(), self.log.log_path(span.segment.base));
+        let offset = reader.next_offset();
+        let path = self.log.log_path(span.segment.base);
         let error = match &stop {
             // Files that changed under the pass are not damaged.
             _ if self.check().is_err() => return stop,
@@ -283,7 +292,8 @@ impl<'a> Pass<'a> {
     ) -> Result<Bytes, Stop> {
         self.pace().await?;
         let page = position - position % PAGE_BYTES as u64;
-        let (skip, left) = ((position - page) as usize, (span.segment.bytes - page) as usize);
+        let skip = (position - page) as usize;
+        let left = (span.segment.bytes - page) as usize;
         let drive = self.log.log_dir().drive();
         let buffer = Buffer::with_capacity((skip + bytes).max(left.min(drive.step_bytes())));
         let turn = drive.turn(Class::Background, buffer.capacity()).await;
@@ -322,7 +332,8 @@ impl<'a> Pass<'a> {
             let mut state = self.log.state.borrow_mut();
             let cleaning = &mut state.cleaning;
             cleaning.stored = cleaning.stored.max(checkpoint.first_dirty);
-            (cleaning.checkpoint, cleaning.is_uncleanable) = (checkpoint, false);
+            cleaning.checkpoint = checkpoint;
+            cleaning.is_uncleanable = false;
             state.cleaning.checkpoint.encode(&state.core.epochs)
         };
         Ok(write_file(&self.log.path(), names::CLEANER_CHECKPOINT, text).await?)
@@ -339,7 +350,8 @@ impl<'a> Pass<'a> {
 
     /// Whether the pass may go on.
     pub fn check(&self) -> Result<(), Stop> {
-        let (log, state) = (self.log, self.log.state.borrow());
+        let log = self.log;
+        let state = self.log.state.borrow();
         let is_online = matches!(state.health, Health::Online) && log.dir_failure().is_none();
         let has_task =
             self.activity == Activity::Repair || state.core.config().compaction.is_some();

@@ -70,8 +70,10 @@ async fn write_and_swap<E: From<Stop> + From<StorageError>>(
     sizes: Range<u64>,
     mut next_hole: impl AsyncFnMut() -> Result<Option<Substitute>, E>,
 ) -> Result<(), E> {
-    let (log, old) = (pass.log, span.segment);
-    let (base, path) = (old.base, log.log_path(old.base));
+    let log = pass.log;
+    let old = span.segment;
+    let base = old.base;
+    let path = log.log_path(old.base);
     let corrupt = |position, offset| E::from(Stop::from(log.corrupt(base, position, offset)));
     let interval = log.state.borrow().core.config().index_interval_bytes;
     let mut segment = Active::new(base, old.created);
@@ -79,8 +81,10 @@ async fn write_and_swap<E: From<Stop> + From<StorageError>>(
         segment.aborted = transactions::load(&log.path(), base, Some(span.end)).await?;
     }
     let mut output = Output::create(pass, base, sizes.start).await?;
-    let (mut position, mut next) = (0, base);
-    let (mut dirty, mut compacted) = (span.end, Log(log.clone()).compacted_below());
+    let mut position = 0;
+    let mut next = base;
+    let mut dirty = span.end;
+    let mut compacted = Log(log.clone()).compacted_below();
     loop {
         let hole = next_hole().await?;
         let end = hole.as_ref().map_or(old.bytes, |it| it.positions.start);
@@ -107,8 +111,10 @@ async fn write_and_swap<E: From<Stop> + From<StorageError>>(
             segment.push(&header, interval);
         }
         output.write(&hole.batches).await?;
-        (position, next) = (hole.positions.end, hole.offsets.end);
-        (dirty, compacted) = (dirty.min(hole.offsets.start), compacted.max(hole.compacted_below));
+        position = hole.positions.end;
+        next = hole.offsets.end;
+        dirty = dirty.min(hole.offsets.start);
+        compacted = compacted.max(hole.compacted_below);
     }
     let mended = output.finish(segment, old.modified).await?;
 

@@ -36,7 +36,8 @@ impl Pass<'_> {
         cleaned: &[Segment],
         mapped: Offset,
     ) -> Result<(), Stop> {
-        let (log, offsets) = (self.log, cleaned[0].base..group[group.len() - 1].end);
+        let log = self.log;
+        let offsets = cleaned[0].base..group[group.len() - 1].end;
         // A replay writes by segment name and position: it would overwrite the cleaned segment.
         log.log_dir().drop_old_journal().await?;
         log.committer().journal.release_below(log, offsets.end, || self.check().is_ok()).await?;

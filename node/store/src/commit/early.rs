@@ -42,7 +42,8 @@ impl State {
     /// The place of the first batch that the journal lacks. `None` if the journal must not take
     /// that batch now.
     fn early_place(&self, batches_max: usize) -> Option<Place> {
-        let (mut segment, mut position) = (self.writer.base, self.writer.built);
+        let mut segment = self.writer.base;
+        let mut position = self.writer.built;
         let from = self.ends.submitted();
         for (at, pending) in self.pending.iter().enumerate().take(batches_max) {
             match pending {

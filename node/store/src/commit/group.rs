@@ -101,7 +101,8 @@ impl Committer {
     pub(super) fn build(route: Route, logs: &mut Vec<Rc<Inner>>, members: &mut Vec<Member>) {
         for Member { log, .. } in &*members {
             let group = &mut log.state.borrow_mut().group;
-            (group.preparation, group.route) = (None, Some(route));
+            group.preparation = None;
+            group.route = Some(route);
         }
         for log in &*logs {
             begin(log, route);
@@ -128,7 +129,8 @@ impl Committer {
     /// Commits a group with one write to the journal. Batches that the journal does not take are
     /// written to their segments.
     pub(super) async fn through_journal(&self, lane: &mut Lane, files_at_once: usize) {
-        let (Lane { members, pieces, turn, .. }, mut direct) = (lane, Vec::new());
+        let Lane { members, pieces, turn, .. } = lane;
+        let mut direct = Vec::new();
         for Member { log, run, checksum, missing } in members.drain(..) {
             match run.zip(checksum) {
                 Some((run, checksum)) if log.state.borrow().may_journal(&run) => {
@@ -175,7 +177,8 @@ impl Committer {
     /// Commits a group in its segments. No log's write waits for the flush of another.
     pub(super) async fn in_segments(&self, members: &mut Vec<Member>, files_at_once: usize) {
         let queue = &self.to_segments;
-        let (began, is_alone) = (turn_began(), queue.running_groups.get() == 1);
+        let began = turn_began();
+        let is_alone = queue.running_groups.get() == 1;
         let is_busy = self.segments_overlapped.replace(!is_alone) || !is_alone;
         let overlaps = is_busy && queue.overlaps();
         let commit = |Member { log, run, .. }| async move {
@@ -215,7 +218,9 @@ impl Committer {
             }
         }
         let first = &pieces[0].log;
-        let (shard, dir, write_back) = (&first.shard, first.dir(), &first.disk().write_back);
+        let shard = &first.shard;
+        let dir = first.dir();
+        let write_back = &first.disk().write_back;
         let is_durable = self.append(pieces, turn).await.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot write to the journal");
             shard.fail_dir(dir, &StorageError::io(Action::Write, self.journal.dir())(error));
@@ -252,7 +257,8 @@ impl Committer {
 
     async fn append(&self, pieces: &[Piece], turn: &mut Option<Permit>) -> io::Result<bool> {
         let Some(mut append) = self.journal.place(pieces).await else { return Ok(false) };
-        let (overlap, began) = (&self.to_journal.overlap, turn_began());
+        let overlap = &self.to_journal.overlap;
+        let began = turn_began();
         if overlap.borrow().is_on() {
             self.journal_due.set(began.after(overlap.borrow().spacing()));
             self.to_journal.offer(turn.take());
@@ -327,7 +333,8 @@ fn begin(log: &Inner, route: Route) {
         group.guard = Some(log.tasks.try_begin(Activity::Commit).expect("the log may commit"));
     }
     group.parts += 1;
-    (group.route, group.is_queued) = (Some(route), false);
+    group.route = Some(route);
+    group.is_queued = false;
 }
 
 /// Starts the preparation of a log whose file is not ready, unless one is running. Returns the

@@ -21,7 +21,8 @@ pub(super) struct Preparations {
 
 impl Preparations {
     pub fn new(at_once: usize) -> Self {
-        let (new_logs, other_logs) = (Semaphore::new(at_once), Semaphore::new(at_once));
+        let new_logs = Semaphore::new(at_once);
+        let other_logs = Semaphore::new(at_once);
         Self { new_logs, other_logs }
     }
 }

@@ -161,7 +161,8 @@ impl LogDir {
         if let Some(error) = self.failure() {
             return Err(error);
         }
-        let (next, since) = (self.checkpoints().begun + 1, now());
+        let next = self.checkpoints().begun + 1;
+        let since = now();
         let files = loop {
             match self.begin_checkpoint(next) {
                 Begin::Clean => return Ok(()),
@@ -176,7 +177,8 @@ impl LogDir {
         let mut table = self.checkpoints();
         table.writing = false;
         if let Err(error) = &result {
-            (table.dirty, table.forgot) = (ALL, true);
+            table.dirty = ALL;
+            table.forgot = true;
             drop(table);
             if error.is_failed_write() {
                 self.fail(error);
@@ -285,7 +287,8 @@ impl LogDir {
             table.high_watermarks.remove(topic, index),
         ];
         if known.contains(&true) {
-            (table.dirty, table.forgot) = (ALL, true);
+            table.dirty = ALL;
+            table.forgot = true;
         }
     }
 

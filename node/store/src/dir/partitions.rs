@@ -131,7 +131,8 @@ impl LogDir {
     /// Forgets a partition.
     pub(crate) fn forget(&self, topic: &str, index: i32) {
         self.forget_offsets(topic, index);
-        let (mut table, key) = (self.table(), (topic.to_owned(), index));
+        let mut table = self.table();
+        let key = (topic.to_owned(), index);
         table.partitions.remove(&key);
         table.unrecovered.remove(&key);
     }
@@ -158,7 +159,8 @@ impl LogDir {
 
     /// The names of a partition's future directories.
     pub(crate) fn futures_of(&self, topic: &str, index: i32) -> Vec<String> {
-        let (table, prefix) = (self.table(), names::partition_dir(topic, index) + ".");
+        let table = self.table();
+        let prefix = names::partition_dir(topic, index) + ".";
         let near = table.futures.range(prefix.clone()..).take_while(|it| it.starts_with(&prefix));
         near.filter(|name| names::parse_future_dir(name) == Some((topic, index))).cloned().collect()
     }

@@ -84,7 +84,9 @@ impl Journal {
             return None;
         }
         let mut parts = Vec::with_capacity(pieces.len() + 1);
-        let (generation, settled, position) = (file.generation, file.settled, file.position);
+        let generation = file.generation;
+        let settled = file.settled;
+        let position = file.position;
         for pieces in split(pieces) {
             let stamp = Stamp { generation, number: file.frames, settled };
             frame(pieces, stamp, &mut self.frame_buffer.borrow_mut(), &mut parts);
@@ -95,9 +97,11 @@ impl Journal {
         file.used = file.used.max(file.position);
         let number = appends.placed;
         appends.placed += 1;
-        (appends.file, appends.has_overlapped) = ((at, generation), !is_alone);
+        appends.file = (at, generation);
+        appends.has_overlapped = !is_alone;
         appends.lock = appends.lock.take().or(lock);
-        let (frames, file) = (file.frames, file.file.clone());
+        let frames = file.frames;
+        let file = file.file.clone();
         Some(Append { is_alone, bytes, number, frames, file, position, parts })
     }
 

@@ -28,13 +28,15 @@ pub(super) fn framed_bytes(pieces: &[Piece]) -> u64 {
 /// Cuts pieces into frames' worth.
 pub(super) fn split(mut left: &[Piece]) -> impl Iterator<Item = &[Piece]> {
     std::iter::from_fn(move || {
-        let (mut bytes, mut count) = (0, 0);
+        let mut bytes = 0;
+        let mut count = 0;
         for piece in left {
             let next = piece.head_bytes() + piece.content_bytes();
             if count > 0 && bytes + next > FRAME_BYTES {
                 break;
             }
-            (bytes, count) = (bytes + next, count + 1);
+            bytes += next;
+            count += 1;
         }
         let (these, rest) = left.split_at(count);
         left = rest;
@@ -57,7 +59,8 @@ impl Layout {
     fn of(pieces: &[Piece]) -> Self {
         let heads: usize = pieces.iter().map(Piece::head_bytes).sum();
         let heads = FRAME_HEAD_BYTES + heads;
-        let (mut copied, mut pages) = (heads, 0);
+        let mut copied = heads;
+        let mut pages = 0;
         for Piece { run, .. } in pieces {
             if run.len() < PAGED_BYTES_MIN {
                 copied += run.len();
@@ -140,7 +143,8 @@ pub(super) fn frame(
 fn write_head(pieces: &[Piece], layout: &Layout, stamp: Stamp, head: &mut Buffer) {
     let Layout { heads, copied, padded, all } = *layout;
     head.extend_with_zeros(FRAME_HEAD_BYTES);
-    let (mut copied_at, mut paged_at) = (heads, padded);
+    let mut copied_at = heads;
+    let mut paged_at = padded;
     for piece in pieces {
         let at = if piece.run.len() < PAGED_BYTES_MIN {
             copied_at += piece.run.len();
@@ -150,7 +154,8 @@ fn write_head(pieces: &[Piece], layout: &Layout, stamp: Stamp, head: &mut Buffer
             paged_at += pages_bytes;
             paged_at - pages_bytes + piece.run.start as usize % PAGE_BYTES
         };
-        let (bytes, end) = (at..at + piece.run.len(), piece.run.next);
+        let bytes = at..at + piece.run.len();
+        let end = piece.run.next;
         let content = Content { bytes, checksum: piece.checksum, end };
         piece.place().write_head(&content, |part| head.extend_from_slice(part));
     }
@@ -198,7 +203,8 @@ mod tests {
     fn no_frame_has_bytes_of_an_earlier_one() {
         let mut kept = FrameBuffer::default();
         let mut frame = |len: usize| {
-            let (mut expected, padded) = (vec![7; len], len.next_multiple_of(PAGE_BYTES));
+            let mut expected = vec![7; len];
+            let padded = len.next_multiple_of(PAGE_BYTES);
             let frame = kept.padded(padded, |buffer| buffer.extend_from_slice(&expected));
             expected.resize(padded, 0);
             assert_eq!(frame, expected, "{len} bytes");

@@ -102,8 +102,10 @@ impl Journal {
     pub(super) async fn shrink(&self, at: usize, file: &File) -> io::Result<()> {
         file.set_len(PAGE_BYTES as u64).await?;
         if let Some(file) = self.books.borrow_mut().files.get_mut(at) {
-            (file.bytes, file.used) = (0, file.position);
-            (file.is_to_give_back, file.is_to_erase) = (false, false);
+            file.bytes = 0;
+            file.used = file.position;
+            file.is_to_give_back = false;
+            file.is_to_erase = false;
         }
         self.note_size();
         Ok(())
@@ -131,7 +133,8 @@ impl Journal {
             io::ErrorKind::Unsupported => Ok(()),
             _ => Err(error),
         })?;
-        let (zeros, appended) = (zeros(), self.books.borrow().appended_bytes);
+        let zeros = zeros();
+        let appended = self.books.borrow().appended_bytes;
         for from in (0..bytes).step_by(ZERO_STEP_BYTES as usize) {
             self.pause_until_appended(appended + from / ZEROS_FACTOR).await;
             if self.books.borrow().closed || now() < self.books.borrow().prepare_at {

@@ -41,7 +41,8 @@ impl Journal {
         for (at, file) in self.books.borrow_mut().files.iter_mut().enumerate() {
             if needs(file) {
                 file.marks.push((log.id, log.partition, mark));
-                let (journal, writing) = (self.clone(), file.writing.clone());
+                let journal = self.clone();
+                let writing = file.writing.clone();
                 spawn(async move {
                     let _writing = writing.acquire().await;
                     journal.write_marks(at).await;

@@ -54,7 +54,8 @@ pub(crate) async fn index(path: &Path, pieces: &mut Pieces) -> Result<Option<u64
         for entry in frame.entries {
             let Entry { topic_id, topic, index, segment, position, bytes, is_whole, end, missing } =
                 entry;
-            let (at, len) = (frame_at + bytes.start as u64, bytes.len());
+            let at = frame_at + bytes.start as u64;
+            let len = bytes.len();
             let lost = end.filter(|_| !is_whole);
             if lost.is_some() {
                 let file = path.display();
@@ -152,7 +153,8 @@ impl Frames<'_> {
         }
         if at < self.window_at || end > self.window_at + self.window.len() as u64 {
             let len = ((end - at) as usize).max(READ_BYTES);
-            (self.window, self.window_at) = (self.file.read(at, len).await?, at);
+            self.window = self.file.read(at, len).await?;
+            self.window_at = at;
         }
         let rest = &self.window[(at - self.window_at) as usize..];
         Ok(&rest[..len.min(rest.len())])

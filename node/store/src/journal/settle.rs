@@ -30,14 +30,18 @@ impl Journal {
     /// Has each log flushed up to its offset. Returns the logs for which that has failed.
     pub(super) async fn settle(&self, logs: Vec<(Rc<Inner>, Offset)>) -> Vec<Rc<Inner>> {
         let settling = self.settling.acquire().await;
-        let (count, appended) = (logs.len(), self.books.borrow().appended_bytes);
+        let count = logs.len();
+        let appended = self.books.borrow().appended_bytes;
         let mut logs = logs.into_iter().filter(|(log, end)| !is_settled(log, *end)).peekable();
         let places = Semaphore::new(STEPS_AT_ONCE);
-        let (mut begun, mut late, mut failed) = (0, Vec::new(), Vec::new());
+        let mut begun = 0;
+        let mut late = Vec::new();
+        let mut failed = Vec::new();
         while logs.peek().is_some() {
             let place = places.acquire().await;
             let due = self.next_due(count, appended).await.saturating_sub(begun);
-            let (mut step, mut bytes) = (Vec::new(), 0);
+            let mut step = Vec::new();
+            let mut bytes = 0;
             while step.len() < due.clamp(1, STEP_LOGS_MAX)
                 && bytes < STEP_BYTES
                 && let Some((log, end)) = logs.next()

@@ -118,7 +118,8 @@ impl Inner {
 
     /// Queues a batch, whose offsets are assigned, for the next group.
     pub fn enqueue(&self, state: &mut State, batch: Waiting) {
-        let (base, records) = (batch.base, batch.last.0 - batch.base.0 + 1);
+        let base = batch.base;
+        let records = batch.last.0 - batch.base.0 + 1;
         self.count_traffic(LogTraffic { operations: 1, bytes: batch.bytes.len() as u64 });
         state.room_waiting += batch.bytes.len();
         self.disk().room.take(batch.bytes.len());

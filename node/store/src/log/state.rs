@@ -238,7 +238,8 @@ impl State {
 
     /// Checks that the writer, the queue and the written and durable offsets describe the same log.
     pub fn assert_invariants(&self) {
-        let (writer, active) = (self.writer, self.core.active());
+        let writer = self.writer;
+        let active = self.core.active();
         assert!(writer.position <= writer.built, "only built batches are written");
         assert!(writer.built <= writer.allocated, "a batch has disk space before it is built");
         assert!(writer.created || writer.built == 0, "a file's name is durable before its batches");

@@ -19,7 +19,8 @@ use crate::store::Shard;
 
 /// Makes an empty future directory in the log directory `to`, on stable storage. Returns its name.
 pub(super) async fn make_future(log: &Inner, to: usize) -> Result<String, StorageError> {
-    let (dir, index) = (&log.shard.config.dirs[to], log.partition.index);
+    let dir = &log.shard.config.dirs[to];
+    let index = log.partition.index;
     let _permit = log.shard.disks[to].opening.acquire().await;
     must_be_bound_for(log, to)?;
     let unique = u128::from_be_bytes(random_bytes());
@@ -50,14 +51,16 @@ pub(super) async fn discard_futures(log: &Inner) -> Result<(), StorageError> {
 
 /// Starts the move that an earlier run has left, or that was asked for before the log was open.
 pub fn resume_move(log: &Rc<Inner>) {
-    let (shard, index) = (&log.shard, log.partition.index);
+    let shard = &log.shard;
+    let index = log.partition.index;
     let wished = shard.take_wish(&log.topic, index);
     let left = shard.futures_named(&log.topic, log.partition).first().map(|(at, _)| *at);
     let Some(to) = wished.filter(|to| *to != log.dir() || left.is_some()).or(left) else {
         return;
     };
     if let Err(error) = begin_move(log, to) {
-        let (log, to) = (log.path(), shard.config.dirs[to].path().display());
+        let log = log.path();
+        let to = shard.config.dirs[to].path().display();
         warn!(log = %log.display(), %to, %error, "cannot start a move between log directories");
     }
 }
@@ -80,7 +83,9 @@ impl Shard {
     /// Completes a switch that was interrupted: a log that has only a future directory gets that one. An error where its own
     /// directory may be on a disk that is not here, because the future one may lack records then.
     pub async fn finish_switch(&self, spec: &LogSpec) -> Result<(), StorageError> {
-        let (dirs, topic, id) = (&self.config.dirs, &*spec.topic, spec.id);
+        let dirs = &self.config.dirs;
+        let topic = &*spec.topic;
+        let id = spec.id;
         let mut own = Vec::new();
         for (at, name) in self.futures_named(topic, id) {
             let path = dirs[at].path().join(&name);

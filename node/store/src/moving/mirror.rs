@@ -134,7 +134,8 @@ impl Mirror {
 
     async fn copy_all(&mut self, log: &Inner, pace: Pace) -> Result<(), StorageError> {
         must_be_bound_for(log, self.to)?;
-        let (originals, from) = (log.state.borrow().originals(), log.path());
+        let originals = log.state.borrow().originals();
+        let from = log.path();
         self.remove_outdated(log, &originals).await?;
         let files = segment_files(&from).await?;
         let mut before = 0;
@@ -231,7 +232,8 @@ impl Mirror {
             read.and_then(whole).map_err(StorageError::io(Action::Read, &from))?;
             buffer.truncate(len);
             buffer.extend_with_zeros(len.next_multiple_of(PAGE_BYTES));
-            let (drive, pages) = (log.shard.config.dirs[self.to].drive(), buffer.freeze());
+            let drive = log.shard.config.dirs[self.to].drive();
+            let pages = buffer.freeze();
             let written = match pace {
                 Pace::Throttled => drive.write_in_steps(&copy, pages, at).await,
                 Pace::AtOnce => copy.write_at(vec![pages], at).await,

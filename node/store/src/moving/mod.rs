@@ -120,7 +120,8 @@ impl Log {
         &self,
         directory_id: Uuid,
     ) -> impl Future<Output = Result<(), MoveError>> + use<> {
-        let (log, to) = (self.0.clone(), self.0.shard.dir_with_id(directory_id));
+        let log = self.0.clone();
+        let to = self.0.shard.dir_with_id(directory_id);
         log.shard.take_wish(&log.topic, log.partition.index);
         let begun = begin_move(&log, to);
         async move {
@@ -196,11 +197,13 @@ fn must_be_bound_for(log: &Inner, to: usize) -> Result<(), StorageError> {
 
 async fn run_moves(log: &Rc<Inner>) {
     loop {
-        let (to, from) = (with_move(log, |moving| moving.to), log.path());
+        let to = with_move(log, |moving| moving.to);
+        let from = log.path();
         let outcome = move_once(log, to).await;
         let is_given_up = is_bound_for(log, &log.state.borrow(), to);
         with_move(log, |moving| (moving.made, moving.avoids_journal) = (None, false));
-        let (from, dir) = (from.display(), log.shard.config.dirs[to].path().display());
+        let from = from.display();
+        let dir = log.shard.config.dirs[to].path().display();
         match &outcome {
             Ok(()) => {}
             Err(StorageError::Closed) => {

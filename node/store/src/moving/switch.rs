@@ -33,7 +33,9 @@ pub(super) async fn switch(
     name: &str,
     mirror: &mut Mirror,
 ) -> Result<Round, StorageError> {
-    let (dirs, from, index) = (&log.shard.config.dirs, log.dir(), log.partition.index);
+    let dirs = &log.shard.config.dirs;
+    let from = log.dir();
+    let index = log.partition.index;
     if dirs[to].claim(&log.topic, log.partition) != Claim::Granted {
         return Ok(Round::TooSlow); // A log of a deleted topic of this name is being deleted there.
     }
@@ -58,8 +60,11 @@ async fn switch_claimed(
     if !mirror.is_near(&log.state.borrow()) {
         return Ok(Round::Behind);
     }
-    let (began, old) = (now(), log.path());
-    let (until, tasks, future) = (began.after(PAUSE_MAX), &log.tasks, mirror.path.clone());
+    let began = now();
+    let old = log.path();
+    let until = began.after(PAUSE_MAX);
+    let tasks = &log.tasks;
+    let future = mirror.path.clone();
     let pause =
         async { [tasks.begin(Activity::Suspend).await, tasks.begin(Activity::Exclusive).await] };
     let pause = deadline(until, pause).await;
@@ -110,9 +115,12 @@ async fn change_names(
     name: &str,
     future: &Path,
 ) -> Result<(), StorageError> {
-    let (from, index) = (log.dir(), log.partition.index);
-    let (old_dir, new_dir) = (&log.shard.config.dirs[from], &log.shard.config.dirs[to]);
-    let (old, new) = (log.path(), log.shard.home(to, &log.topic, log.partition));
+    let from = log.dir();
+    let index = log.partition.index;
+    let old_dir = &log.shard.config.dirs[from];
+    let new_dir = &log.shard.config.dirs[to];
+    let old = log.path();
+    let new = log.shard.home(to, &log.topic, log.partition);
     let retired = old_dir.retired_path(&log.topic, index);
     let rename =
         async || fs::rename(&old, &retired).await.map_err(StorageError::io(Action::Rename, &old));

@@ -115,7 +115,8 @@ pub(super) async fn remove_all(
     dir.checkpoint().await?;
     log.shard.forget_log(log.id);
     if let Some((part, producers)) = history {
-        let (path, snapshot) = (log.path(), names::segment_file(base, FileKind::Snapshot));
+        let path = log.path();
+        let snapshot = names::segment_file(base, FileKind::Snapshot);
         write_file(&path, &snapshot, producers.snapshot()).await?;
         write_file(&path, names::EPOCHS, part.epochs.encode()).await?;
         write_file(&path, names::TIERED, part.encode()).await?;

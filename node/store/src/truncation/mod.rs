@@ -188,7 +188,8 @@ async fn perform(log: &Rc<Inner>, aim: Aim) -> Result<(), StorageError> {
             begin_anew(log, base, log_start, None).await
         }
         Aim::Behind(history) => {
-            let (base, log_start) = (history.0.end, history.0.start);
+            let base = history.0.end;
+            let log_start = history.0.start;
             tracing::info!(log = %log.path().display(), %end, %base, %log_start, "truncating the log fully and continuing behind its records in tiered storage");
             let _exclusive = take_alone(log, Offset::ZERO).await?;
             begin_anew(log, base, log_start, Some(history)).await
@@ -271,7 +272,8 @@ async fn end_at(log: &Rc<Inner>, to: Offset) -> Result<(), StorageError> {
     let segment = rest.active.base;
     log.shard.forget_segments(log.id, segment);
     state.sealing.retain(|base, _| *base < segment);
-    let (bytes, is_made) = (rest.active.bytes, rest.is_made);
+    let bytes = rest.active.bytes;
+    let is_made = rest.is_made;
     state.core.truncate(to, rest.active, rest.producers);
     // An epoch of which only the batch that held `to` was here goes with it.
     state.core.epochs.truncate_from_end(rest.end);

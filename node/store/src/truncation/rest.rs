@@ -113,7 +113,8 @@ async fn known(log: &Rc<Inner>, base: Offset, bytes: u64) -> Result<Known, Stora
         let active = state.core.active();
         if active.base == base {
             let indexes = (active.index.clone(), active.times.clone());
-            let (aborted, first) = (active.aborted.clone(), active.first_timestamp);
+            let aborted = active.aborted.clone();
+            let first = active.first_timestamp;
             return Ok(Known { indexes, aborted, first });
         }
         if let Some(sealed) = state.sealing.get(&base) {

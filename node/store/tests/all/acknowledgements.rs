@@ -22,7 +22,8 @@ async fn commit((log, ear): &(Log, Rc<Ear>), bytes: usize) {
 
 /// The stores of several shards in one log directory, with one log each.
 async fn shards(count: i32) -> Vec<(Store, (Log, Rc<Ear>))> {
-    let (dir, mut shards) = (LogDir::open(DATA, Uuid(77)).await.unwrap(), Vec::new());
+    let dir = LogDir::open(DATA, Uuid(77)).await.unwrap();
+    let mut shards = Vec::new();
     for index in 0..count {
         let store = Store::new(StoreConfig::new(vec![dir.clone()]));
         let log = open_at(&store, "topic", index, LogConfig::default()).await;
@@ -108,7 +109,8 @@ fn the_logs_of_a_journal_file_are_flushed_one_after_each_commit() {
         let (_dir, store) = store_with(Path::new(DATA), |it| it.journal_bytes = 1 << 20).await;
         let latency = (PAUSE / 100, PAUSE / 100);
         control.set_disk_faults(machine, DiskFaults { latency, ..DiskFaults::default() });
-        let (busy, mut segments) = (open(&store, LogConfig::default()).await, Vec::new());
+        let busy = open(&store, LogConfig::default()).await;
+        let mut segments = Vec::new();
         while store.usage().commits.journaled == 0 {
             commit(&busy, 10).await;
         }
@@ -136,7 +138,8 @@ fn the_logs_of_a_journal_file_are_flushed_one_after_each_commit() {
 #[test]
 fn the_only_busy_shard_of_64_flushes_no_segment_for_its_journal() {
     let world = World::new(1);
-    let (control, machine) = (world.control(), world.machine("node"));
+    let control = world.control();
+    let machine = world.machine("node");
     world.boot(machine, 64, move |shard| async move {
         if shard > 0 {
             return;
@@ -203,7 +206,9 @@ fn a_replay_that_delays_commits_pauses() {
                 commit(&shards[1].1, 10).await;
             }
             set_latency(PAUSE);
-            let (began, log, is_read) = (now(), shards[0].1.0.clone(), Rc::new(Cell::new(false)));
+            let began = now();
+            let log = shards[0].1.0.clone();
+            let is_read = Rc::new(Cell::new(false));
             let done = is_read.clone();
             spawn(async move { done.set(!read_all(&log, 1 << 20).await.is_empty()) });
             while !is_read.get() {
@@ -233,9 +238,11 @@ fn the_reads_of_all_shards_take_turns_while_one_shard_commits() {
             if has_commits {
                 commit(&shards[16].1, 10).await;
             }
-            let (began, mut reads) = (now(), Vec::new());
+            let began = now();
+            let mut reads = Vec::new();
             for (_, (log, _)) in &shards[..16] {
-                let (log, (done, read)) = (log.clone(), oneshot());
+                let log = log.clone();
+                let (done, read) = oneshot();
                 spawn(async move {
                     let read = log.read(Offset(0), Offset(1), 1 << 20, true).await;
                     done.send(read.unwrap().next).unwrap();

@@ -88,7 +88,8 @@ fn readers_share_what_was_read_from_disk() {
         store.leave_memory(0);
         assert!(!log.is_at_hand(Offset(99)));
         for bytes_max in [MIB, 100_000, 700_000] {
-            let (mut from, mut all) = (Offset(0), Vec::new());
+            let mut from = Offset(0);
+            let mut all = Vec::new();
             while from < Offset(100) {
                 let read = log.read(from, Offset(100), bytes_max, true).await.unwrap();
                 from = read.next;

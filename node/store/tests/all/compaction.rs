@@ -96,7 +96,8 @@ fn live_values(offsets: impl IntoIterator<Item = i64>) -> Vec<i64> {
 
 /// The offsets that a `read_committed` consumer gets.
 async fn consume(log: &Log) -> Result<Vec<i64>, ReadError> {
-    let (mut found, mut next) = (Vec::new(), log.log_start());
+    let mut found = Vec::new();
+    let mut next = log.log_start();
     let end = log.first_undecided().unwrap_or(log.log_end()).min(log.log_end());
     while next < end {
         let out = log.read(next, end, 500, true).await?;
@@ -148,7 +149,8 @@ impl Node {
         let cleaner = Cleaner::default();
         cleaner.set_metadata_as_of(Instant::NEVER);
         let (dir, store) = store_with(path, |config| {
-            (config.journal_bytes, config.cleaner) = (2 << 20, cleaner.clone());
+            config.journal_bytes = 2 << 20;
+            config.cleaner = cleaner.clone();
         })
         .await;
         Self::with(dir, store, cleaner, 0, config).await
@@ -201,7 +203,8 @@ impl Node {
 
     /// Begins the passes that are due. The future resolves at their end.
     fn begin_clean(&self, retentions_later: i64) -> impl Future<Output = ()> + use<> {
-        let (node, (done, ended)) = (self.clone(), oneshot());
+        let node = self.clone();
+        let (done, ended) = oneshot();
         spawn(async move {
             node.clean(retentions_later).await;
             let _ = done.send(());
@@ -247,7 +250,8 @@ fn judge(image: &Image, promised: i64) -> Vec<Moment> {
 fn a_crash_at_any_step_of_a_swap_loses_nothing() {
     let moments = {
         let world = World::new(3);
-        let (control, machine) = (world.control(), world.machine("node"));
+        let control = world.control();
+        let machine = world.machine("node");
         live_on(&world, machine, move || {
             let control = control.clone();
             async move {
@@ -274,7 +278,8 @@ fn a_crash_at_any_step_of_a_swap_loses_nothing() {
         });
         world.recorded(machine)
     };
-    let (mut rng, mut interrupted) = (Rng::new(3), 0);
+    let mut rng = Rng::new(3);
+    let mut interrupted = 0;
     for moment in &moments {
         let promised = moment.mark as i64;
         for image in endings(moment, &mut rng).iter().step_by(3) {
@@ -309,7 +314,8 @@ fn a_crash_leaves_a_segment_that_grows_whole_or_split() {
         log.segment_count()
     }
     let world = World::new(3);
-    let (control, machine) = (world.control(), world.machine("node"));
+    let control = world.control();
+    let machine = world.machine("node");
     live_on(&world, machine, move || {
         let control = control.clone();
         async move {
@@ -332,7 +338,8 @@ fn a_crash_leaves_a_segment_that_grows_whole_or_split() {
     });
     let moments = world.recorded(machine);
     drop(world); // Another one begins.
-    let (mut rng, mut seen) = (Rng::new(3), BTreeSet::new());
+    let mut rng = Rng::new(3);
+    let mut seen = BTreeSet::new();
     for moment in &moments {
         let endings = endings(moment, &mut rng);
         for image in endings.iter().step_by(3).chain([&moment.image()]) {
@@ -387,7 +394,8 @@ fn readers_see_whole_logs_while_passes_appends_and_truncations_go_on() {
             let map_bytes = [64, 1 << 20][control.random() as usize % 2];
             node.cleaner.reconfigure(CleanerSettings { map_bytes, ..CleanerSettings::default() });
             let is_over = Rc::new(Cell::new(false));
-            let (other, has_ended) = (node.clone(), is_over.clone());
+            let other = node.clone();
+            let has_ended = is_over.clone();
             spawn(async move {
                 while !has_ended.get() {
                     other.clean(0).await;
@@ -464,7 +472,8 @@ fn the_checkpoint_outlasts_a_restart_but_not_a_truncation() {
         let node = Node::start(config(2_000)).await;
         node.fill_and_rest(40).await;
         node.clean(0).await;
-        let (first_dirty, records) = (node.log.first_dirty(), assert_whole(&node.log).await);
+        let first_dirty = node.log.first_dirty();
+        let records = assert_whole(&node.log).await;
         assert!(first_dirty > Offset(30));
         node.stop().await;
 
@@ -503,7 +512,8 @@ fn a_bad_batch_stops_the_compaction_of_its_log_only() {
                 .await;
         bad.fill_and_rest(40).await;
         good.fill_and_rest(40).await;
-        let (file, bytes) = (bad.log.path().join("00000000000000000000.log"), bad.log.size());
+        let file = bad.log.path().join("00000000000000000000.log");
+        let bytes = bad.log.size();
         control.corrupt(machine, &file, 100, &[0xff]);
         bad.clean(0).await;
         assert_eq!((bad.log.size(), bad.log.first_dirty()), (bytes, Offset::ZERO));
@@ -646,7 +656,8 @@ fn a_quiet_log_keeps_its_last_record_unless_it_has_a_deadline() {
 fn expired_tombstones_cost_only_their_own_segments() {
     live_in(1, |_, _| async {
         let config = || config_with(2_000, |it| it.min_dirty_ratio = 0.5);
-        let (node, value) = (Node::start(config()).await, Some(&[7; 500][..]));
+        let node = Node::start(config()).await;
+        let value = Some(&[7; 500][..]);
         for key in 0..90 {
             node.put(key, value.filter(|_| key != 50), wall_clock()).await;
         }
@@ -714,7 +725,9 @@ fn a_timestamp_in_the_future_does_not_delay_the_deadline() {
     for min_lag_ms in [0, 1_000] {
         live_in(1, move |_, _| async move {
             let config = config_with(1 << 20, |it| {
-                (it.min_lag_ms, it.max_lag_ms, it.min_dirty_ratio) = (min_lag_ms, 10_000, 1.0);
+                it.min_lag_ms = min_lag_ms;
+                it.max_lag_ms = 10_000;
+                it.min_dirty_ratio = 1.0;
             });
             let node = Node::start(config).await;
             node.put(1, Some(b"value"), Timestamp(wall_clock().0 + 1_800_000)).await;
@@ -769,10 +782,12 @@ fn passes_keep_to_the_bandwidth_limit_and_wait_for_a_pause() {
         let node = Node::start(config(2_000)).await;
         node.fill_and_rest(100).await;
         node.limit(SLOW);
-        let (pause, cleaned) = (node.log.pause_compaction(), node.begin_clean(0));
+        let pause = node.log.pause_compaction();
+        let cleaned = node.begin_clean(0);
         sleep(Duration::from_mins(1)).await;
         assert_eq!(assert_whole(&node.log).await, 80);
-        let (before, began) = (node.cleaner.stats(), now());
+        let before = node.cleaner.stats();
+        let began = now();
         drop(pause);
         cleaned.await;
         let after = node.cleaner.stats();
@@ -794,7 +809,8 @@ fn a_log_that_moves_or_is_deleted_during_a_pass_stays_whole() {
             }
             let config_of_store =
                 StoreConfig { journal_bytes: 0, ..StoreConfig::new(dirs.clone()) };
-            let (cleaner, store) = (config_of_store.cleaner.clone(), Store::new(config_of_store));
+            let cleaner = config_of_store.cleaner.clone();
+            let store = Store::new(config_of_store);
             let node = Node::with(dirs[0].clone(), store, cleaner, 0, config(2_000)).await;
             node.fill_and_rest(60).await;
             let cleaned = node.begin_clean(0);

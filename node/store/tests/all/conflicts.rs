@@ -55,7 +55,8 @@ impl Node {
         let dirs = vec![one.clone(), LogDir::open("/two", Uuid(2)).await.unwrap()];
         let config = StoreConfig::new(dirs);
         let store = Store::new(StoreConfig { journal_bytes: 2 << 20, dirs_for_new: 1, ..config });
-        let (segment_bytes, compaction) = (SEGMENT_BYTES as u32, Some(Compaction::default()));
+        let segment_bytes = SEGMENT_BYTES as u32;
+        let compaction = Some(Compaction::default());
         let config = LogConfig { segment_bytes, compaction, ..LogConfig::default() };
         let (log, ear) = open(&store, config).await;
         log.set_high_watermark(log.log_end());
@@ -101,7 +102,8 @@ impl Node {
         self.log.reconfigure(LogConfig { segment_bytes: 100_000, ..*self.log.config() }.into());
         if let Some((control, machine)) = self.disk.clone() {
             // In the same step as the commit: the allocation may be the next task that runs.
-            let (ear, end) = (self.ear.clone(), self.log.log_end().0);
+            let ear = self.ear.clone();
+            let end = self.log.log_end().0;
             let is_stalled = Cell::new(false);
             control.clone().after_each_step(move || {
                 if ear.durable.get() > end && !is_stalled.replace(true) {

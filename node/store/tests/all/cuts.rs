@@ -90,7 +90,8 @@ fn no_power_cut_brings_back_what_was_cut_or_takes_what_stays() {
     for has_space in [true, false] {
         let moments = {
             let world = World::new(1);
-            let (control, machine) = (world.control(), world.machine("node"));
+            let control = world.control();
+            let machine = world.machine("node");
             live_on(&world, machine, move || {
                 let control = control.clone();
                 async move {
@@ -141,7 +142,8 @@ async fn check(mark: usize) {
 fn a_log_that_fails_during_its_truncation_gets_no_cut() {
     live_in(1, |control, machine| async move {
         let (_, logs) = journaled().await;
-        let (log, time) = (&logs[0].0, Duration::from_millis(100));
+        let log = &logs[0].0;
+        let time = Duration::from_millis(100);
         control.set_disk_faults(
             machine,
             DiskFaults { latency: (time, time), ..DiskFaults::default() },

@@ -384,7 +384,8 @@ fn an_index_is_rebuilt_although_its_reader_gives_up() {
         }
         let began = now();
         log.read(Offset(10), Offset(11), 1, true).await.unwrap();
-        let (time, read) = (now().since(began), log.read(Offset(30), Offset(31), 1, true));
+        let time = now().since(began);
+        let read = log.read(Offset(30), Offset(31), 1, true);
         assert!(deadline(now().after(time / 3), read).await.is_none());
         sleep(time * 10).await;
         assert!(fs::read(&indexes[1]).await.is_ok());
@@ -429,7 +430,8 @@ proptest! {
         questions in proptest::collection::vec((0_usize..80, 0_usize..80, 1_usize..60_000, any::<bool>()), 20),
     ) {
         live(&Folder::new("model"), move |path| {
-            let (sizes, questions) = (sizes.clone(), questions.clone());
+            let sizes = sizes.clone();
+            let questions = questions.clone();
             async move {
                 let (_, hot) = store_in(&path).await;
                 let (log, ear) = open(&hot, config()).await;
@@ -454,7 +456,8 @@ proptest! {
                 }
                 ear.until_durable(end as i64).await;
                 for (from, below, bytes_max, at_least_one) in questions {
-                    let (from, below) = (from.min(end), below.min(end));
+                    let from = from.min(end);
+                    let below = below.min(end);
                     let mut want = Vec::new();
                     let mut left = bytes_max;
                     for (number, bytes) in model.iter().enumerate().take(below).skip(from) {
@@ -484,7 +487,8 @@ fn damage_is_known_until_it_is_mended_or_deleted() {
     const SECOND: &str = "/data/topic-0/00000000000000000021.log";
     for (finder, is_mended) in [("read", true), ("upload", false), ("compaction", false)] {
         live_in(1, move |control, machine| async move {
-            let (data, path) = (std::path::Path::new("/data"), std::path::Path::new(SECOND));
+            let data = std::path::Path::new("/data");
+            let path = std::path::Path::new(SECOND);
             let (dir, store) = store_in(data).await;
             let (log, ear) = open(&store, config()).await;
             for number in 0..COUNT {

@@ -38,7 +38,8 @@ fn a_log_waits_until_the_one_before_it_is_gone() {
         append(&old, batch(1, 100));
         ear.until_durable(1).await;
         let opened = Rc::new(Cell::new(false));
-        let (told, (sender, opening)) = (Rc::clone(&opened), oneshot());
+        let told = Rc::clone(&opened);
+        let (sender, opening) = oneshot();
         spawn(async move {
             let log = open_next(&other).await;
             told.set(true);
@@ -101,7 +102,8 @@ fn a_log_that_waits_for_its_turn_is_not_put_aside() {
                 async move { drop(open_at(&store, "others", index, LogConfig::default()).await) },
             );
         }
-        let ((sender, deleted), (begun, begins)) = (oneshot(), oneshot());
+        let (sender, deleted) = oneshot();
+        let (begun, begins) = oneshot();
         spawn(async move {
             sleep(Duration::from_nanos(1)).await;
             let mut opening = Box::pin(open(&store, LogConfig::default()));

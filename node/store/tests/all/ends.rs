@@ -139,7 +139,8 @@ fn a_clean_stop_trims_every_file_whatever_was_appended_meanwhile() {
         let machine = world.machine("node");
         let promised = Rc::new(Cell::new(0_i64));
         for round in 0..4_u64 {
-            let (control, kept) = (world.control(), Rc::clone(&promised));
+            let control = world.control();
+            let kept = Rc::clone(&promised);
             world.boot(machine, 1, move |_| writes_until_stopped(control.clone(), kept.clone()));
             world.run_for(Duration::from_micros(world.random() % 90_000));
             if round % 2 == 0 && world.is_running(machine) {
@@ -161,8 +162,10 @@ async fn writes_until_stopped(control: Control, promised: Rc<Cell<i64>>) {
     // Now and then nothing is appended: what a recovery left is trimmed all the same.
     let writers = control.random() % 3;
     for _ in 0..writers {
-        let (control, log, promised, ear) =
-            (control.clone(), log.clone(), Rc::clone(&promised), Rc::clone(&ear));
+        let control = control.clone();
+        let log = log.clone();
+        let promised = Rc::clone(&promised);
+        let ear = Rc::clone(&ear);
         spawn(async move {
             loop {
                 let batch = batch_of(control.random(), 1_000, wall_clock().0);
@@ -450,7 +453,8 @@ fn a_topic_never_mixes_with_the_one_of_its_name_before() {
         let topic = Rc::new(Topic::default());
         let dirs = 1 + (seed % 2) as usize;
         for _ in 0..8 {
-            let (control, kept) = (world.control(), Rc::clone(&topic));
+            let control = world.control();
+            let kept = Rc::clone(&topic);
             let errors = if world.random().is_multiple_of(2) { 0.01 } else { 0.0 };
             let faults =
                 DiskFaults { sync_error: errors, write_error: errors, ..Default::default() };

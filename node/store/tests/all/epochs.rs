@@ -134,7 +134,8 @@ fn a_checkpoint_that_lacks_the_epochs_of_a_segment_is_completed() {
         assert!(second > 8, "epoch 1 began before it");
         let checkpoint = PathBuf::from(format!("{DATA}/topic-0/{}", names::EPOCHS));
         live_on(&world, machine, move || {
-            let (path, text) = (checkpoint.clone(), format!("0\n2\n0 0\n1 {second}\n"));
+            let path = checkpoint.clone();
+            let text = format!("0\n2\n0 0\n1 {second}\n");
             async move { fs::write_atomic(&path, text.into_bytes()).await.unwrap() }
         });
         let image = world.image(machine);
@@ -201,7 +202,8 @@ fn a_recovery_that_a_stop_overtakes_is_done_again() {
         world.crash(machine);
         live_on(&world, machine, move || async move {
             let (dir, store) = store_in(Path::new(DATA)).await;
-            let (opening, (told, ended)) = (store.clone(), flowstone_runtime::local::oneshot());
+            let opening = store.clone();
+            let (told, ended) = flowstone_runtime::local::oneshot();
             flowstone_runtime::spawn(async move {
                 let _ = try_open(&opening, "topic", 0, config()).await;
                 let _ = told.send(());

@@ -26,8 +26,10 @@ async fn store() -> (LogDir, Store) {
 async fn try_store() -> Result<(LogDir, Store), flowstone_store::StorageError> {
     let dir = LogDir::open(DATA, Uuid(77)).await?;
     let mut config = flowstone_store::StoreConfig::new(vec![dir.clone()]);
-    (config.memory_bytes, config.journal_bytes) = (64 << 10, 1 << 20);
-    (config.retention_check_ms, config.checkpoint_ms) = (20, 20);
+    config.memory_bytes = 64 << 10;
+    config.journal_bytes = 1 << 20;
+    config.retention_check_ms = 20;
+    config.checkpoint_ms = 20;
     Ok((dir, Store::new(config)))
 }
 
@@ -221,7 +223,8 @@ async fn look() -> Outcome {
         let Ok((log, _)) = try_open(&store, "topic", index, config()).await else {
             return Outcome::Refused;
         };
-        let (mut next, end) = (log.log_start(), log.log_end());
+        let mut next = log.log_start();
+        let end = log.log_end();
         if next > Offset::ZERO || end < Offset(COUNT) {
             outcome = outcome.max(Outcome::Less);
         }
@@ -399,7 +402,8 @@ fn the_age_of_a_commit_grows_while_its_disk_hangs() {
 fn commits_that_end_do_not_hide_one_that_hangs() {
     live_in(1, |control, machine| async move {
         let (dir, store) = store().await;
-        let ((hanging, _ear), (other, ear)) = (fill(&store, 0).await, fill(&store, 1).await);
+        let (hanging, _ear) = fill(&store, 0).await;
+        let (other, ear) = fill(&store, 1).await;
         sleep(Duration::from_secs(1)).await;
         assert_eq!(dir.take_commits().running, Duration::ZERO);
         control.hang(machine, "/data/topic-0/");

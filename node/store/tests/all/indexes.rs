@@ -55,10 +55,12 @@ fn look(image: &Image, acknowledged: i64, why: &str) -> (i64, BTreeMap<PathBuf, 
     let world = World::new(1);
     let machine = world.machine("node");
     world.insert_disk(machine, image);
-    let (ends, why) = (Rc::new(Cell::new(0)), Rc::<str>::from(why));
+    let ends = Rc::new(Cell::new(0));
+    let why = Rc::<str>::from(why);
     let place = ends.clone();
     live_on(&world, machine, move || {
-        let (place, why) = (place.clone(), why.clone());
+        let place = place.clone();
+        let why = why.clone();
         async move {
             let (dir, store) = store_in(Path::new(DATA)).await;
             let (log, _) = open(&store, config()).await;
@@ -127,7 +129,8 @@ fn those_of_a_clean_stop_are_not_believed_once_their_segment_has_grown() {
             assert_eq!(log.segment_count(), 2);
         }
     });
-    let (uncut, moments) = (world.image(machine), world.recorded(machine));
+    let uncut = world.image(machine);
+    let moments = world.recorded(machine);
     drop(world); // Another one begins.
     let (end, expected) = look(&uncut, COUNT, "uncut");
     assert_eq!((end, expected.len()), (COUNT, 2));
@@ -193,7 +196,8 @@ fn readers_who_find_a_damaged_index_together_are_all_served() {
             let (log, _) = open(&store, config()).await;
             let served = Rc::new(Cell::new(0));
             for number in 1..9 {
-                let (log, served) = (log.clone(), served.clone());
+                let log = log.clone();
+                let served = served.clone();
                 spawn(async move {
                     let read = log.read(Offset(number), Offset(COUNT), 1, true).await.unwrap();
                     assert_eq!(numbers(&read.parts.concat()), [number as u64]);

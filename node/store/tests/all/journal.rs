@@ -102,7 +102,8 @@ fn live_and_stop(world: &World, machine: MachineId, told: &Rc<Told>, rounds: i64
 #[test]
 fn groups_of_many_logs_are_durable_with_one_write_before_their_segments_are() {
     for seed in 0..10 {
-        let (world, told) = (World::new(seed), Rc::new(Told::default()));
+        let world = World::new(seed);
+        let told = Rc::new(Told::default());
         let machine = world.machine("node");
         live_on(&world, machine, &told, 60);
         assert_eq!(told.acknowledged.get(), 60);
@@ -129,7 +130,8 @@ fn groups_of_many_logs_are_durable_with_one_write_before_their_segments_are() {
 fn a_replay_does_not_wait_for_the_disk_once_for_each_frame() {
     const LATENCY: Duration = Duration::from_millis(10);
     const FRAMES: u32 = 900;
-    let (world, told) = (World::new(1), Rc::new(Told::default()));
+    let world = World::new(1);
+    let told = Rc::new(Told::default());
     let machine = world.machine("node");
     let kept = told.clone();
     world.boot(machine, 1, move |_| {
@@ -163,7 +165,8 @@ fn a_replay_does_not_wait_for_the_disk_once_for_each_frame() {
 #[test]
 fn a_journal_write_that_fails_ends_the_directory_and_what_was_acknowledged_stays() {
     for seed in 0..10 {
-        let (world, told) = (World::new(seed), Rc::new(Told::default()));
+        let world = World::new(seed);
+        let told = Rc::new(Told::default());
         let machine = world.machine("node");
         boot(&world, machine, &told, 200);
         while told.journaled.get() < 20 {
@@ -180,7 +183,8 @@ fn a_journal_write_that_fails_ends_the_directory_and_what_was_acknowledged_stays
 #[test]
 fn a_clean_stop_leaves_no_journal() {
     let world = World::new(7);
-    let (machine, told) = (world.machine("node"), Rc::new(Told::default()));
+    let machine = world.machine("node");
+    let told = Rc::new(Told::default());
     live_and_stop(&world, machine, &told, 60);
     assert!(told.journaled.get() > 30);
     assert!(!world.is_running(machine));
@@ -194,7 +198,8 @@ fn a_clean_stop_leaves_no_journal() {
 #[test]
 fn what_is_journaled_behind_a_clean_stop_survives_a_power_cut() {
     for seed in 0..10 {
-        let (world, told) = (World::new(seed), Rc::new(Told::default()));
+        let world = World::new(seed);
+        let told = Rc::new(Told::default());
         let machine = world.machine("node");
         live_and_stop(&world, machine, &told, 60);
         let before = told.journaled.replace(0);
@@ -239,7 +244,8 @@ fn killed(world: &World, machine: MachineId) -> (PathBuf, Vec<(usize, Frame)>) {
     let is_journal = |path: &Path| path.to_string_lossy().contains(names::JOURNAL);
     let files = world.files(machine);
     let (path, bytes) = files.iter().find(|(path, _)| is_journal(path)).unwrap();
-    let (mut frames, mut at) = (Vec::new(), 0);
+    let mut frames = Vec::new();
+    let mut at = 0;
     while let Some(frame) = Frame::parse(&bytes[at..]) {
         let len = frame.len.next_multiple_of(FRAME_ALIGN_BYTES);
         frames.push((at, frame));
@@ -413,7 +419,8 @@ fn a_log_that_cannot_be_read_keeps_its_journaled_records() {
         let rewrite = |bytes: Option<Vec<u8>>| {
             let metadata = metadata.clone();
             world.boot(machine, 1, move |_| {
-                let (metadata, bytes) = (metadata.clone(), bytes.clone());
+                let metadata = metadata.clone();
+                let bytes = bytes.clone();
                 async move {
                     match bytes {
                         Some(bytes) => fs::write_atomic(&metadata, bytes).await.unwrap(),
@@ -471,7 +478,8 @@ fn a_bit_in_the_last_frame_of_a_journal_reads_as_torn() {
 /// A full file keeps its records until half of the journal is used.
 #[test]
 fn a_bit_in_the_last_records_of_a_full_file_is_damage() {
-    let (world, told) = (World::new(3), Rc::new(Told::default()));
+    let world = World::new(3);
+    let told = Rc::new(Told::default());
     let machine = world.machine("node");
     live_on(&world, machine, &told, 55);
     world.crash(machine);
@@ -491,7 +499,8 @@ fn a_bit_in_the_last_records_of_a_full_file_is_damage() {
 #[test]
 fn a_log_that_becomes_flushed_has_all_before_it_on_disk_when_it_acknowledges() {
     for seed in 0..10 {
-        let (world, told) = (World::new(seed), Rc::new(Told::default()));
+        let world = World::new(seed);
+        let told = Rc::new(Told::default());
         let machine = world.machine("node");
         let acknowledged = told.clone();
         world.boot(machine, 1, move |_| {
@@ -536,11 +545,14 @@ fn a_log_that_becomes_flushed_has_all_before_it_on_disk_when_it_acknowledges() {
 /// The attempt leaves no file behind, and is not the last one.
 #[test]
 fn a_journal_for_which_there_was_no_space_is_made_later() {
-    let (world, told) = (World::new(8), Rc::new(Told::default()));
+    let world = World::new(8);
+    let told = Rc::new(Told::default());
     let machine = world.machine("node");
-    let (control, all) = (world.control(), told.clone());
+    let control = world.control();
+    let all = told.clone();
     world.boot(machine, 1, move |_| {
-        let (control, told) = (control.clone(), all.clone());
+        let control = control.clone();
+        let told = all.clone();
         async move {
             control.fail_next(machine, DiskOperation::Space, "flowstone-journal-", 1);
             let (dir, store) = store().await;
@@ -567,11 +579,14 @@ fn a_journal_for_which_there_was_no_space_is_made_later() {
 #[test]
 fn what_a_full_disk_refused_does_not_become_durable_with_what_is_behind_it() {
     for seed in 0..5 {
-        let (world, told) = (World::new(seed), Rc::new(Told::default()));
+        let world = World::new(seed);
+        let told = Rc::new(Told::default());
         let machine = world.machine("node");
-        let (control, acknowledged) = (world.control(), told.clone());
+        let control = world.control();
+        let acknowledged = told.clone();
         world.boot(machine, 1, move |_| {
-            let (control, told) = (control.clone(), acknowledged.clone());
+            let control = control.clone();
+            let told = acknowledged.clone();
             async move {
                 let (_, store) = store().await;
                 append_rounds(&store, &Told::default(), 20).await; // There is a journal now.
@@ -615,7 +630,8 @@ fn what_a_full_disk_refused_does_not_become_durable_with_what_is_behind_it() {
 fn first_version(frame: &Frame, bytes: &[u8], number: u64) -> Vec<u8> {
     let entry_bytes = |entry: &Entry| 46 + entry.topic.len();
     let mut at = 36 + frame.entries.iter().map(entry_bytes).sum::<usize>();
-    let (mut heads, mut batches) = (Vec::new(), Vec::new());
+    let mut heads = Vec::new();
+    let mut batches = Vec::new();
     for entry in &frame.entries {
         heads.extend(entry.topic_id.to_bytes());
         heads.extend(entry.index.to_be_bytes());

@@ -316,7 +316,10 @@ fn record(number: u64, offset: i64) -> Checked {
 async fn story(promise: impl Fn(&Promised)) -> u32 {
     let node = Node::start().await;
     let (log, ear) = node.open().await.unwrap();
-    let (mut is, mut epoch, mut arrivals, mut at) = (Promised::default(), 0, 0, A);
+    let mut is = Promised::default();
+    let mut epoch = 0;
+    let mut arrivals = 0;
+    let mut at = A;
     for number in 0..160 {
         let end = log.log_end().0;
         match random_u64() % 24 {
@@ -389,11 +392,14 @@ fn a_kill_or_power_cut_at_any_moment_leaves_one_log_with_all_records() {
         let promises = Rc::new(RefCell::new(vec![Promised::default()]));
         let moments = {
             let world = World::new(seed);
-            let (control, machine): (Control, MachineId) = (world.control(), world.machine("node"));
+            let control: Control = world.control();
+            let machine: MachineId = world.machine("node");
             world.record(machine);
-            let (promises, arrivals) = (promises.clone(), arrivals.clone());
+            let promises = promises.clone();
+            let arrivals = arrivals.clone();
             live_on(&world, machine, move || {
-                let (control, promises) = (control.clone(), promises.clone());
+                let control = control.clone();
+                let promises = promises.clone();
                 let promise = move |promised: &Promised| {
                     control.mark(machine, promises.borrow().len() as u64);
                     promises.borrow_mut().push(promised.clone());

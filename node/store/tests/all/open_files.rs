@@ -43,8 +43,10 @@ fn every_log_goes_on_once_there_are_files_again() {
     for seed in 0..10 {
         live_in(seed, |control, machine| async move {
             let (dir, store) = store_with(Path::new("/data"), |config| {
-                (config.open_files_max, config.memory_bytes) = (16, 256 << 10);
-                (config.checkpoint_ms, config.retention_check_ms) = (100, 100);
+                config.open_files_max = 16;
+                config.memory_bytes = 256 << 10;
+                config.checkpoint_ms = 100;
+                config.retention_check_ms = 100;
                 config.journal_bytes = (control.random() % 3) << 20;
             })
             .await;
@@ -52,7 +54,8 @@ fn every_log_goes_on_once_there_are_files_again() {
             let mut logs = Vec::new();
             for index in 0..LOGS / 4 {
                 let (log, ear) = open_at(&store, "topic", index, config.clone()).await;
-                let (writing, chance) = (log.clone(), control.clone());
+                let writing = log.clone();
+                let chance = control.clone();
                 spawn(async move {
                     loop {
                         let bytes = (chance.random() % 5_000) as usize;

@@ -26,7 +26,8 @@ fn drive(least: Duration, most: Duration) -> DiskFaults {
 
 /// Appends the next batch of a log. Returns its wait in multiples of L.
 async fn write((log, ear): &Opened, bytes: usize) -> f64 {
-    let (began, end) = (now(), log.log_end().0);
+    let began = now();
+    let end = log.log_end().0;
     append(log, batch(end as u64, bytes));
     ear.until_durable(end + 1).await;
     now().since(began).div_duration_f64(L)
@@ -45,7 +46,8 @@ async fn warm_store(journal_bytes: u64) -> Store {
 async fn open_all(store: &Store, count: i32, segment_bytes: u32) -> Vec<Opened> {
     let config = LogConfig { segment_bytes, ..LogConfig::default() };
     let open = |index| {
-        let (store, config) = (store.clone(), config.clone());
+        let store = store.clone();
+        let config = config.clone();
         async move { open_at(&store, "topic", index, config).await }
     };
     gather((0..count).collect(), open).await
@@ -61,7 +63,8 @@ async fn five_in_flight(logs: &[Opened], bytes: usize, count: usize) -> Vec<f64>
     let produce = |producer: usize| {
         let logs = logs.to_vec();
         async move {
-            let (mut waits, mut rng) = (Vec::new(), Rng::new(producer as u64));
+            let mut waits = Vec::new();
+            let mut rng = Rng::new(producer as u64);
             for log in logs.iter().cycle().skip(producer).take(count) {
                 sleep(L / 100 * rng.below(20) as u32).await; // The network.
                 waits.push(write(log, bytes).await);
@@ -131,7 +134,8 @@ fn a_request_does_not_wait_while_100_segments_roll() {
         let logs = open_all(&store, 100, 12_000).await;
         let waits = Rc::new(RefCell::new(Vec::new()));
         for _ in 0..50 {
-            let (logs, waits) = (logs.clone(), waits.clone());
+            let logs = logs.clone();
+            let waits = waits.clone();
             spawn(async move {
                 // As for a produce request, all batches are appended in one turn.
                 let began = now();
@@ -181,7 +185,8 @@ fn no_power_cut_takes_an_acknowledged_batch_from_overlapping_writes_or_new_segme
     for seed in 0..2 {
         let moments = {
             let world = World::new(seed);
-            let (control, machine) = (world.control(), world.machine("node"));
+            let control = world.control();
+            let machine = world.machine("node");
             live_on(&world, machine, move || {
                 let control = control.clone();
                 async move {
@@ -230,7 +235,8 @@ fn after_a_power_cut(
 ) {
     let image = {
         let world = World::new(1);
-        let (control, machine) = (world.control(), world.machine("node"));
+        let control = world.control();
+        let machine = world.machine("node");
         live_on(&world, machine, move || {
             let control = control.clone();
             async move { life(control, machine).await }

@@ -70,7 +70,8 @@ fn a_read_from_the_tail_tells_the_rest_of_its_write() {
         ear.until_durable(20).await;
         let from =
             async |offset| log.read(Offset(offset), Offset(20), 1 << 20, true).await.unwrap();
-        let (all, last) = (from(0).await, from(19).await);
+        let all = from(0).await;
+        let last = from(19).await;
         assert!(all.held_bytes >= all.bytes && last.bytes < 11_000);
         assert_eq!(last.held_bytes, all.held_bytes);
     });
@@ -93,7 +94,8 @@ async fn eager() -> (LogDir, Store) {
 fn a_full_disk_is_freed_while_all_records_are_in_the_active_segment() {
     for by_retention in [true, false] {
         let world = World::new(1);
-        let (control, machine) = (world.control(), world.machine("node"));
+        let control = world.control();
+        let machine = world.machine("node");
         let retention_ms = if by_retention { 1_000 } else { -1 };
         let config =
             move || LogConfig { retention_ms, file_delete_delay_ms: 0, ..LogConfig::default() };

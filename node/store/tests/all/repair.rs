@@ -94,8 +94,8 @@ impl Node {
     pub async fn filled_with(count: u64, is_compacted: bool) -> (Self, Replica) {
         let node = Self::start(is_compacted).await;
         for number in 0..count {
-            let (mut builder, key) =
-                (BatchBuilder::new(Offset(0)), if number == 12 { 3 } else { number });
+            let mut builder = BatchBuilder::new(Offset(0));
+            let key = if number == 12 { 3 } else { number };
             let time = Timestamp(wall_clock().0 + number as i64);
             builder.push(time, Some(&key.to_be_bytes()), Some(&[number as u8; 1_000]), &[]);
             append(&node.log, checked(builder.build()));
@@ -242,7 +242,8 @@ fn a_repair_that_waits_for_a_replica_gives_up_for_a_truncation_and_a_shutdown() 
             let (node, copy) = Node::filled(false).await;
             flip(3, 500).await;
             assert!(!node.can_read(3).await);
-            let (log, has_ended) = (node.log.clone(), Rc::new(Cell::new(false)));
+            let log = node.log.clone();
+            let has_ended = Rc::new(Cell::new(false));
             let ended = has_ended.clone();
             spawn(async move {
                 log.repair(&Replica { delay: Duration::from_mins(1), ..copy }, 1 << 20).await;
@@ -270,7 +271,8 @@ fn a_compacted_segment_takes_other_batches_only_if_that_is_safe_and_there_is_roo
         let (node, copy) = Node::filled(true).await;
         flip(3, 500).await;
         node.store.clean(wall_clock()).await;
-        let (compacted, before) = (copy.without(3), control.files(machine));
+        let compacted = copy.without(3);
+        let before = control.files(machine);
         node.repair(&Replica { expired_below: Some(Offset(4)), ..compacted.clone() }).await;
         sleep(Duration::from_secs(10)).await;
         control.set_capacity(machine, Some(control.disk_used(machine) + 20_000));
@@ -310,12 +312,14 @@ fn a_value_that_a_replica_brings_back_is_compacted_again() {
 /// Starts on a disk, repairs what is left to repair, and returns the first segment as it was found.
 fn start_on(image: &Image, source: &Replica) -> Vec<u8> {
     let world = World::new(1);
-    let (machine, source) = (world.machine("node"), source.clone());
+    let machine = world.machine("node");
+    let source = source.clone();
     world.insert_disk(machine, image);
     let found = Rc::new(Cell::new(Vec::new()));
     let told = found.clone();
     live_on(&world, machine, move || {
-        let (source, told) = (source.clone(), told.clone());
+        let source = source.clone();
+        let told = told.clone();
         async move {
             let node = Node::start(true).await;
             told.set(fs::read(Path::new(FIRST)).await.unwrap());
@@ -333,11 +337,13 @@ fn start_on(image: &Image, source: &Replica) -> Vec<u8> {
 fn a_power_cut_at_any_step_leaves_the_old_or_the_mended_bytes() {
     for is_substitute in [false, true] {
         let world = World::new(3);
-        let (control, machine) = (world.control(), world.machine("node"));
+        let control = world.control();
+        let machine = world.machine("node");
         let told = Rc::new(Cell::new(None));
         let tell = told.clone();
         live_on(&world, machine, move || {
-            let (control, tell) = (control.clone(), tell.clone());
+            let control = control.clone();
+            let tell = tell.clone();
             async move {
                 let (node, copy) = Node::filled(true).await;
                 let source = if is_substitute { copy.without(3) } else { copy };
@@ -350,7 +356,8 @@ fn a_power_cut_at_any_step_leaves_the_old_or_the_mended_bytes() {
             }
         });
         let (source, old, mended) = told.take().unwrap();
-        let (mut rng, mut seen) = (Rng::new(3), [0; 2]);
+        let mut rng = Rng::new(3);
+        let mut seen = [0; 2];
         let moments = world.recorded(machine);
         drop(world);
         for moment in moments {

@@ -34,7 +34,9 @@ fn a_replay_gets_full_responses_and_reads_ahead() {
                         let faults =
                             DiskFaults { latency: (LATENCY, LATENCY), ..DiskFaults::default() };
                         control.set_disk_faults(machine, faults);
-                        let (began, mut from, mut all) = (now(), Offset(0), Vec::new());
+                        let began = now();
+                        let mut from = Offset(0);
+                        let mut all = Vec::new();
                         while from < log.log_end() {
                             let read = log.read(from, log.log_end(), MIB, true).await.unwrap();
                             assert!(read.bytes + bytes + 100 > MIB || read.next == log.log_end());

@@ -97,7 +97,8 @@ fn a_start_on_a_full_disk_frees_the_space_that_recovery_needs() {
     // The unused part of the journal is enough, or a deleted segment is needed too.
     for deleted_bytes in [0, 4 << 20] {
         let world = World::new(1);
-        let (control, machine) = (world.control(), world.machine("node"));
+        let control = world.control();
+        let machine = world.machine("node");
         live_on(&world, machine, move || async move {
             let (_, store) = store_in(Path::new("/data")).await;
             let (log, ear) = open(&store, LogConfig::default()).await;

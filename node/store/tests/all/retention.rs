@@ -18,7 +18,8 @@ const HOUR_MS: i64 = 3_600_000;
 /// A store that looks at retention with each tick.
 async fn eager() -> (LogDir, Store) {
     store_with(Path::new(DATA), |config| {
-        (config.retention_check_ms, config.checkpoint_ms) = (0, 0);
+        config.retention_check_ms = 0;
+        config.checkpoint_ms = 0;
         config.journal_bytes = 16 << 20;
     })
     .await
@@ -131,7 +132,8 @@ fn retention_does_not_wait_for_a_pause_of_the_producers() {
         let (_, store) = eager().await;
         let config = LogConfig { retention_ms: HOUR_MS, ..LogConfig::default() };
         let (log, ear) = open(&store, config).await;
-        let (writing, heard) = (log.clone(), ear.clone());
+        let writing = log.clone();
+        let heard = ear.clone();
         spawn(async move {
             loop {
                 trickle(&writing, &heard, 1, 2 * HOUR_MS).await;
@@ -152,7 +154,8 @@ fn what_retention_overtakes_is_out_of_range() {
     for seed in 0..30 {
         live_in(seed, move |control, machine| async move {
             let (_, store) = store_with(Path::new(DATA), |config| {
-                (config.retention_check_ms, config.memory_bytes) = (0, 16 << 10);
+                config.retention_check_ms = 0;
+                config.memory_bytes = 16 << 10;
                 config.open_files_max = 1;
             })
             .await;
@@ -167,9 +170,11 @@ fn what_retention_overtakes_is_out_of_range() {
             let slow_max = Duration::from_millis(50);
             let slow = DiskFaults { slow: 1.0, slow_max, ..DiskFaults::default() };
             control.set_disk_faults(machine, slow);
-            let (done, mut readers) = (Rc::new(Cell::new(0)), 0);
+            let done = Rc::new(Cell::new(0));
+            let mut readers = 0;
             for from in (0..60).step_by(7).map(Offset) {
-                let (log, done) = (log.clone(), done.clone());
+                let log = log.clone();
+                let done = done.clone();
                 readers += 1;
                 spawn(async move {
                     match log.read(from, Offset(60), 2_000, true).await {
@@ -202,7 +207,8 @@ fn retention_takes_nothing_of_the_next_topic_of_a_name() {
             let config = LogConfig { retention_ms: HOUR_MS, ..LogConfig::default() };
             let (old, ear) = open(&store, config.clone()).await;
             trickle(&old, &ear, 5, 2 * HOUR_MS).await;
-            let (ticking, watched) = (store.clone(), old.clone());
+            let ticking = store.clone();
+            let watched = old.clone();
             spawn(async move { ticking.tick(guarded_clock()).await });
             while watched.log_start() == Offset(0) {
                 sleep(Duration::from_micros(100)).await;
@@ -231,7 +237,8 @@ fn a_clock_that_is_set_back_stops_no_housekeeping() {
     live_in(3, |control, machine| async move {
         control.set_wall_clock_skew(machine, 24 * HOUR_MS);
         let (_, store) = store_with(Path::new(DATA), |config| {
-            (config.retention_check_ms, config.checkpoint_ms) = (300_000, 60_000);
+            config.retention_check_ms = 300_000;
+            config.checkpoint_ms = 60_000;
         })
         .await;
         let config = LogConfig { retention_ms: HOUR_MS, ..LogConfig::default() };
@@ -302,8 +309,10 @@ fn a_disk_that_hangs_holds_up_no_other() {
             dirs.push(LogDir::open(path, Uuid(70 + number as u128)).await.unwrap());
         }
         let mut config = StoreConfig::new(dirs);
-        (config.retention_check_ms, config.checkpoint_ms) = (0, 0);
-        (config.memory_bytes, config.waiting_bytes_max) = (64 << 10, 50_000);
+        config.retention_check_ms = 0;
+        config.checkpoint_ms = 0;
+        config.memory_bytes = 64 << 10;
+        config.waiting_bytes_max = 50_000;
         let store = Store::new(config);
         let config = LogConfig {
             segment_bytes: 20_000,
@@ -311,7 +320,8 @@ fn a_disk_that_hangs_holds_up_no_other() {
             file_delete_delay_ms: 0,
             ..LogConfig::default()
         };
-        let (mut hanging, mut healthy) = (Vec::new(), Vec::new());
+        let mut hanging = Vec::new();
+        let mut healthy = Vec::new();
         for index in 0..8 {
             let (log, ear) = open_at(&store, "topic", index, config.clone()).await;
             for number in 0..30 {
@@ -324,7 +334,8 @@ fn a_disk_that_hangs_holds_up_no_other() {
         assert_eq!((hanging.len(), healthy.len()), (4, 4));
         control.hang(machine, "/one/");
         for (log, _) in &hanging {
-            let (reading, writing) = (log.clone(), log.clone());
+            let reading = log.clone();
+            let writing = log.clone();
             spawn(async move { drop(reading.read(Offset(0), Offset(30), 1, true).await) });
             spawn(async move {
                 while writing.room().await {
@@ -408,7 +419,9 @@ fn log_starts_that_rise_faster_than_checkpoints_are_written_do_not_pile_up() {
         control.set_disk_faults(machine, slow);
         let done = Rc::new(Cell::new(0));
         for start in 1..=300 {
-            let (log, counted, control) = (log.clone(), Rc::clone(&done), control.clone());
+            let log = log.clone();
+            let counted = Rc::clone(&done);
+            let control = control.clone();
             spawn(async move {
                 log.advance_log_start(Offset(start)).await.unwrap();
                 let file = Path::new(DATA).join("log-start-offset-checkpoint");

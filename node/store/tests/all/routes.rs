@@ -69,7 +69,8 @@ fn medium_batches_are_written_once_under_load_and_journaled_without() {
         control.set_disk_faults(machine, DiskFaults { latency, ..DiskFaults::default() });
         // The share of the bytes that the journal takes in half a second.
         let journaled_percent = async |pause| {
-            let (before, until) = (store.usage().commits, now().after(5 * PAUSE));
+            let before = store.usage().commits;
+            let until = now().after(5 * PAUSE);
             while now() < until {
                 round(&logs, 3 * MEDIUM_BYTES).await;
                 sleep(pause).await;
@@ -106,7 +107,8 @@ fn a_write_that_found_no_space_is_repeated_after_a_flush_for_the_journal() {
     live_in(1, |control, machine| async move {
         control.set_thin(machine, true);
         let (store, logs) = warm_store().await;
-        let ((log, ear), (other, _)) = (&logs[0], &logs[1]);
+        let (log, ear) = &logs[0];
+        let (other, _) = &logs[1];
         // Until the last batch is journaled and written back, which does not flush it.
         loop {
             let journaled = store.usage().commits.journaled;

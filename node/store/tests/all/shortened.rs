@@ -151,7 +151,8 @@ fn indexes_of_offsets_that_another_segment_has_are_no_missing_segment() {
     live_in(1, |_, _| async {
         let (node, copy) = Node::filled_with(COUNT, false).await;
         let merge = async {
-            let (first, both) = (SECOND.replace("15.log", "00.log"), 30 * BATCH_BYTES);
+            let first = SECOND.replace("15.log", "00.log");
+            let both = 30 * BATCH_BYTES;
             fs::write_atomic(Path::new(&first), copy.batches[..both].to_vec()).await.unwrap();
             shorten(None).await;
         };

@@ -56,8 +56,10 @@ async fn life(control: Control, promised: Promised, config: LogConfig, disk: Dis
         logs.push((log, ear));
     }
     for (index, (log, ear)) in logs.iter().enumerate() {
-        let (log, ear, promised, control) =
-            (log.clone(), ear.clone(), promised.clone(), control.clone());
+        let log = log.clone();
+        let ear = ear.clone();
+        let promised = promised.clone();
+        let control = control.clone();
         spawn(async move {
             loop {
                 let chance = control.random();
@@ -81,7 +83,7 @@ async fn life(control: Control, promised: Promised, config: LogConfig, disk: Dis
                 let end = log.log_end().0;
                 ear.until(|ear| ear.durable.get() >= end || ear.failed.borrow().is_some()).await;
                 promised[index].set(promised[index].get().max(ear.durable.get()));
-                if chance % 32 == 0 {
+                if chance.is_multiple_of(32) {
                     check(&log, promised[index].get()).await;
                 }
                 sleep(Duration::from_micros(chance % 3000)).await;
@@ -113,7 +115,8 @@ async fn check(log: &Log, promised: i64) {
 
 /// All below an offset; nothing where the log is offline meanwhile.
 async fn read_all_below(log: &Log, below: Offset) -> Option<Vec<u8>> {
-    let (mut all, mut next) = (Vec::new(), log.log_start());
+    let mut all = Vec::new();
+    let mut next = log.log_start();
     while next < below {
         let out = match log.read(next, below, 20_000, true).await {
             Err(_) if matches!(log.state(), LogState::Failed(_)) => return None,
@@ -137,7 +140,9 @@ fn lives(seed: u64, config: &LogConfig, end: fn(&Control, MachineId, u64)) {
     let machine = world.machine("node");
     let promised: Promised = Rc::default();
     for _ in 0..6 {
-        let (control, kept, config) = (world.control(), promised.clone(), config.clone());
+        let control = world.control();
+        let kept = promised.clone();
+        let config = config.clone();
         world.boot(machine, 1, move |_| {
             life(control.clone(), kept.clone(), config.clone(), Disk::Sound)
         });
@@ -185,7 +190,8 @@ fn a_failed_write_or_flush_ends_its_directory_and_loses_nothing() {
         let machine = world.machine("node");
         let promised: Promised = Rc::default();
         for round in 0..4 {
-            let (control, kept) = (world.control(), promised.clone());
+            let control = world.control();
+            let kept = promised.clone();
             let config = small(Durability::Flushed);
             world.boot(machine, 1, move |_| {
                 life(control.clone(), kept.clone(), config.clone(), Disk::Fails)
@@ -233,7 +239,8 @@ fn a_failed_flush_is_not_believed_after_a_kill_even_where_its_marker_was_refused
         let machine = world.machine("node");
         let promised: Promised = Rc::default();
         let boot = || {
-            let (control, kept) = (world.control(), promised.clone());
+            let control = world.control();
+            let kept = promised.clone();
             world.boot(machine, 1, move |_| serves_what_it_finds(control.clone(), kept.clone()));
             world.run_for(Duration::from_millis(20)); // Time to recover.
         };
@@ -259,7 +266,8 @@ fn slow_and_failing_disks_lose_nothing() {
         let promised: Promised = Rc::default();
         for _ in 0..5 {
             world.set_disk_faults(machine, DiskFaults::default());
-            let (control, kept) = (world.control(), promised.clone());
+            let control = world.control();
+            let kept = promised.clone();
             let config = small(Durability::Flushed);
             world.boot(machine, 1, move |_| {
                 life(control.clone(), kept.clone(), config.clone(), Disk::Fails)

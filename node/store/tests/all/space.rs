@@ -100,7 +100,8 @@ fn a_batch_that_waits_for_space_does_not_keep_its_request() {
         let (_dir, store) = store_in(Path::new(DATA)).await;
         let logs = open_all(&[&store], 1).await;
         fill(&control, machine);
-        let (small, (log, ear)) = (batch(0, 100).bytes, &logs[0]);
+        let small = batch(0, 100).bytes;
+        let (log, ear) = &logs[0];
         let request = bytes::Bytes::from([&small[..], &vec![0; MIB as usize]].concat());
         append(log, checked(request.slice(..small.len())));
         ear.until(|ear| ear.stalled.get()).await;
@@ -176,7 +177,8 @@ fn the_space_ahead_shrinks_with_the_free_space() {
         assert!(ahead_bytes(&logs).await > 3 * MIB);
         control.set_capacity(machine, Some(control.disk_used(machine) + MIB));
         tick(&store, 3).await;
-        let (ahead, free) = (ahead_bytes(&logs).await, fs::space(Path::new(DATA)).await.unwrap());
+        let ahead = ahead_bytes(&logs).await;
+        let free = fs::space(Path::new(DATA)).await.unwrap();
         assert!(ahead <= free.usable / 8, "{ahead} bytes, and {} are free", free.usable);
     });
 }

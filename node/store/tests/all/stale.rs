@@ -44,7 +44,8 @@ async fn store() -> Store {
     let change = |config: &mut flowstone_store::StoreConfig| {
         config.journal_bytes = 4 * (28 << 10); // Each file takes a few groups, and is used again.
         config.memory_bytes = 64 << 10;
-        (config.retention_check_ms, config.checkpoint_ms) = (0, 0); // All is due with each tick.
+        config.retention_check_ms = 0;
+        config.checkpoint_ms = 0; // All is due with each tick.
     };
     store_with(Path::new(DATA), change).await.1
 }
@@ -73,7 +74,8 @@ fn live_once<F: Future<Output = ()> + 'static>(
     let told = over.clone();
     let life = Rc::new(life);
     world.boot(machine, 1, move |_| {
-        let (told, life) = (told.clone(), life.clone());
+        let told = told.clone();
+        let life = life.clone();
         async move {
             life().await;
             told.set(true);
@@ -156,7 +158,8 @@ fn a_topic_made_again_gets_nothing_of_the_first_from_segments_or_journal() {
     let moments = world.recorded(machine);
     drop(world); // Another one begins.
     let mut rng = Rng::new(5);
-    let (mut tried, mut most) = (0, 0);
+    let mut tried = 0;
+    let mut most = 0;
     for moment in moments.iter().step_by(3) {
         let acknowledged = if moment.mark == 1_000 { 0 } else { moment.mark as i64 };
         for image in endings(moment, &mut rng) {
@@ -166,7 +169,8 @@ fn a_topic_made_again_gets_nothing_of_the_first_from_segments_or_journal() {
                 read.iter().all(|(_, life)| *life == 2),
                 "an old batch for a new one: {read:?}"
             );
-            (tried, most) = (tried + 1, most.max(read.len()));
+            tried += 1;
+            most = most.max(read.len());
         }
     }
     assert!(tried > 300 && most == 12, "{tried} disks, at most {most} batches");
@@ -291,7 +295,8 @@ fn a_frame_of_an_earlier_use_is_not_redone() {
             drop(open_life(&store().await, 0, 1).await);
             let path = Path::new(DATA).join("topic-0").join("00000000000000000000.log");
             fs::write_atomic(&path, Vec::new()).await.unwrap();
-            let (mut journal, mut position) = (Vec::new(), 0);
+            let mut journal = Vec::new();
+            let mut position = 0;
             for (offset, generation) in [(0, 7), (1, second)] {
                 let mut batch = batch_at(offset, 1).bytes.to_vec();
                 batch[..8].copy_from_slice(&offset.to_be_bytes()); // The base offset,
@@ -305,7 +310,8 @@ fn a_frame_of_an_earlier_use_is_not_redone() {
                 };
                 let mut frame = vec![0; FRAME_HEAD_BYTES];
                 let from = FRAME_HEAD_BYTES + place.head_bytes();
-                let (bytes, end) = (from..from + batch.len(), Offset(offset + 1));
+                let bytes = from..from + batch.len();
+                let end = Offset(offset + 1);
                 let content = Content { bytes, checksum: checksum(&batch), end };
                 place.write_head(&content, |part| frame.extend_from_slice(part));
                 let stamp = Stamp { generation, number: offset as u64, settled: 0 };

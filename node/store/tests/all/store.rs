@@ -304,7 +304,8 @@ fn partitions_that_are_made_at_once_are_spread_over_the_directories() {
         let store = Store::new(StoreConfig::new(dirs.to_vec()));
         let opened = Rc::new(Cell::new(0));
         for index in 0..8 {
-            let (store, opened) = (store.clone(), Rc::clone(&opened));
+            let store = store.clone();
+            let opened = Rc::clone(&opened);
             spawn(async move {
                 open_at(&store, "topic", index, LogConfig::default()).await;
                 opened.set(opened.get() + 1);
@@ -351,7 +352,8 @@ fn a_search_by_time_holds_up_no_one() {
     live(&folder, |path| async move {
         let (_, store) = store_in(&path).await;
         let (log, ear) = open(&store, LogConfig::default()).await;
-        let (now, value) = (wall_clock().0, vec![0; 1 << 20]);
+        let now = wall_clock().0;
+        let value = vec![0; 1 << 20];
         let mut large = BatchBuilder::new(Offset::ZERO).compressed(Codec::Zstd, None);
         for number in 0..64 {
             large.push(Timestamp(now + number), None, Some(&value), &[]);

@@ -20,7 +20,8 @@ fn config() -> LogConfig {
 }
 
 async fn start() -> Store {
-    let (a, b) = (LogDir::open("/a", Uuid(101)).await, LogDir::open("/b", Uuid(102)).await);
+    let a = LogDir::open("/a", Uuid(101)).await;
+    let b = LogDir::open("/b", Uuid(102)).await;
     Store::new(StoreConfig {
         journal_bytes: 1 << 20,
         ..StoreConfig::new(vec![a.unwrap(), b.unwrap()])
@@ -51,7 +52,9 @@ async fn offload(store: &Store, log: &Log, base: i64) {
 
 /// Returns both starts, after checking that the log has all that they promise.
 async fn checked_starts(log: &Log) -> (i64, i64) {
-    let (start, local, end) = (log.log_start().0, log.local_start().0, log.log_end().0);
+    let start = log.log_start().0;
+    let local = log.local_start().0;
+    let end = log.log_end().0;
     for at in start..end {
         assert_eq!(i64::from(log.epoch_of(Offset(at)).0), at);
         assert!(log.find(&batch_from(at, 0), Origin::Client).is_some(), "producer {at}");
@@ -67,7 +70,8 @@ async fn checked_starts(log: &Log) -> (i64, i64) {
 #[test]
 fn both_starts_survive_a_power_cut_at_any_moment() {
     let world = World::new(1);
-    let (control, machine) = (world.control(), world.machine("node"));
+    let control = world.control();
+    let machine = world.machine("node");
     world.record(machine);
     live_on(&world, machine, move || {
         let control = control.clone();
@@ -91,7 +95,8 @@ fn both_starts_survive_a_power_cut_at_any_moment() {
     });
     let allowed: [&[(i64, i64)]; 4] =
         [&[(0, 0), (0, 4)], &[(0, 4), (1, 4)], &[(1, 4), (1, 1), (1, 8)], &[(1, 8)]];
-    let (moments, mut rng) = (world.recorded(machine), Rng::new(1));
+    let moments = world.recorded(machine);
+    let mut rng = Rng::new(1);
     drop(world);
     assert_eq!(moments.last().unwrap().mark, 4);
     for moment in moments.iter().filter(|moment| moment.mark > 0) {

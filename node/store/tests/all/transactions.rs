@@ -255,7 +255,8 @@ fn the_index_of_a_sealed_segment_is_read_once() {
         let (_, store) = store_in(&path).await;
         let (log, ear) = open(&store, LogConfig::default()).await;
         assert_eq!(aborted(&log, 3..7).await, [(1, 0), (1, 6)]);
-        let (file, away) = (path.join("topic-0/00000000000000000004.txnindex"), path.join("away"));
+        let file = path.join("topic-0/00000000000000000004.txnindex");
+        let away = path.join("away");
         std::fs::rename(&file, &away).unwrap();
         assert_eq!(aborted(&log, 3..7).await, [(1, 0), (1, 6)]);
         std::fs::rename(&away, &file).unwrap();

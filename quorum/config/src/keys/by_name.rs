@@ -14,7 +14,8 @@ pub(super) fn find(name: &str) -> Option<&'static Key> {
 static SORTED: [&Key; COUNT] = sorted();
 
 const COUNT: usize = {
-    let (mut count, mut table) = (0, 0);
+    let mut count = 0;
+    let mut table = 0;
     while table < SERVER.len() {
         count += SERVER[table].len();
         table += 1;
@@ -24,7 +25,8 @@ const COUNT: usize = {
 
 const fn sorted() -> [&'static Key; COUNT] {
     let mut keys = [&SERVER[0][0]; COUNT];
-    let (mut count, mut table) = (0, 0);
+    let mut count = 0;
+    let mut table = 0;
     while table < SERVER.len() {
         let mut row = 0;
         while row < SERVER[table].len() {

@@ -301,7 +301,8 @@ fn logs(settings: &Settings, layers: &Layers, found: &mut Found) {
     if let Some((key, 0)) = times.next() {
         found.push((key, format!("{key} must be -1 (for ever), or at least 1")));
     }
-    let (min, max) = (settings.group_session_timeout_ms_min, settings.group_session_timeout_ms_max);
+    let min = settings.group_session_timeout_ms_min;
+    let max = settings.group_session_timeout_ms_max;
     if min > max {
         let text = format!(
             "group.min.session.timeout.ms ({min}) is above group.max.session.timeout.ms ({max}): no \

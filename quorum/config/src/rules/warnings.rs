@@ -14,8 +14,8 @@ use alloc::vec::Vec;
 /// Warnings about settings that are valid but may be a mistake. One line each.
 pub(crate) fn warnings(layers: &Layers) -> Vec<String> {
     let number = |name| layers.effective(name).and_then(i64::parse).unwrap_or_default();
-    let (beat, session) =
-        (number("broker.heartbeat.interval.ms"), number("broker.session.timeout.ms"));
+    let beat = number("broker.heartbeat.interval.ms");
+    let session = number("broker.session.timeout.ms");
     let mut warnings = Vec::new();
     if beat * 2 > session {
         warnings.push(format!(
@@ -76,10 +76,8 @@ pub(crate) fn warnings(layers: &Layers) -> Vec<String> {
 
 fn warn_of_consumer_groups(layers: &Layers, warnings: &mut Vec<String>) {
     let number = |name| layers.effective(name).and_then(i64::parse).unwrap_or_default();
-    let (beat, session) = (
-        number("group.consumer.heartbeat.interval.ms"),
-        number("group.consumer.session.timeout.ms"),
-    );
+    let beat = number("group.consumer.heartbeat.interval.ms");
+    let session = number("group.consumer.session.timeout.ms");
     if beat >= session {
         warnings.push(format!(
             "group.consumer.heartbeat.interval.ms ({beat}) should be below \

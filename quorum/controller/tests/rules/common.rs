@@ -118,10 +118,12 @@ impl Cluster {
 
     pub fn of(image: Image) -> Self {
         let alive = image.brokers.keys().copied().collect();
-        let (now, end) = (Instant(0), Offset(100));
+        let now = Instant(0);
+        let end = Offset(100);
         let controller = Controller::new(now, image, false, end, settings());
         let leader_changes = LeaderChanges::default();
-        let (last, hand_overs) = (vec![], vec![]);
+        let last = vec![];
+        let hand_overs = vec![];
         Self { controller, now, last, hand_overs, alive, end, leader_changes, drawn: 0 }
     }
 
@@ -188,7 +190,8 @@ impl Cluster {
         };
         let created = self.decide(|active| {
             let random = &mut Random(&mut draw);
-            let (placer, allowance) = (&active.placer(), &mut Allowance::unbounded());
+            let placer = &active.placer();
+            let allowance = &mut Allowance::unbounded();
             create_topics_within(placer, &[topic], defaults, false, &config, random, allowance)
         });
         self.drawn = drawn;

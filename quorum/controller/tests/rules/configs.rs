@@ -396,7 +396,8 @@ fn a_stored_config_that_needs_a_restart_does_not_prevent_changes() {
 #[test]
 fn the_clusters_own_topics_are_not_deleted_by_age() {
     let mut image = image();
-    let (name, topic_id) = ("__consumer_offsets", Uuid(501));
+    let name = "__consumer_offsets";
+    let topic_id = Uuid(501);
     let topic = TopicRecord { name: name.into(), topic_id, ..Default::default() };
     apply(&mut image, [topic.into()]);
     let offsets = ConfigResource::topic(name);
@@ -501,7 +502,9 @@ fn large_requests_are_refused_as_a_whole() {
     let fits = alter(300);
     assert!(fits.records.len() == 300 && fits.response.iter().all(|(_, answer)| answer.is_ok()));
     let version = image.metadata_version();
-    let (end, epoch, now) = (Offset(0), LeaderEpoch(0), Timestamp(0));
+    let end = Offset(0);
+    let epoch = LeaderEpoch(0);
+    let now = Timestamp(0);
     assert!(log::batch(&fits.records, version, end, epoch, now).is_ok());
     let large = alter(600);
     assert_eq!(large.records, []);
@@ -529,7 +532,8 @@ fn a_dead_letter_topic_needs_the_feature_level_and_new_brokers() {
 
 /// A cluster whose broker has a store, and whose topic is tiered.
 fn tiered_image() -> Image {
-    let (mut image, features) = (image(), supported_with_store(true));
+    let mut image = image();
+    let features = supported_with_store(true);
     apply(
         &mut image,
         [RegisterBrokerRecord { broker_id: 1, features, ..Default::default() }.into()],

@@ -70,7 +70,8 @@ fn a_drained_broker_leads_only_while_no_other_can() {
 #[test]
 fn replacing_the_configs_of_brokers_ends_neither_a_drain_nor_a_repair() {
     let mut cluster = Cluster::new(&[1]);
-    let (one, all) = (ConfigResource::broker(NodeId(1)), ConfigResource::all_brokers());
+    let one = ConfigResource::broker(NodeId(1));
+    let all = ConfigResource::all_brokers();
     for (resource, key) in [(one, Image::DRAINED), (all, REPAIR_PENDING_KEY)] {
         let before = cluster.controller.image().configs.get(&resource).cloned().unwrap_or_default();
         for (name, value) in [(key, "true"), ("log.retention.ms", "5")] {

@@ -91,7 +91,8 @@ fn the_way_is_told_by_version() {
 #[test]
 fn one_bad_feature_stops_all() {
     let image = at(&[("group.version", 0), ("share.version", 0)]);
-    let (group, share) = (update("group.version", 1, UP), update("share.version", 1, UP));
+    let group = update("group.version", 1, UP);
+    let share = update("share.version", 1, UP);
     let both = decide(&image, &[group.clone(), share]).unwrap();
     assert_eq!((both.records.len(), both.atomic), (2, true));
     refused(decide(&image, &[group.clone(), update("share.version", 7, UP)]), "share.version");
@@ -163,7 +164,8 @@ fn metadata_version_goes_down_only_where_nothing_is_lost() {
 #[test]
 fn features_need_each_other() {
     let image = at(&[(METADATA_VERSION, 22), (ELR_VERSION, 0)]);
-    let (elr, version) = (update(ELR_VERSION, 1, UP), update(METADATA_VERSION, 23, UP));
+    let elr = update(ELR_VERSION, 1, UP);
+    let version = update(METADATA_VERSION, 23, UP);
     refused(
         decide(&image, std::slice::from_ref(&elr)),
         "eligible.leader.replicas.version could not be set to 1 because it depends on \

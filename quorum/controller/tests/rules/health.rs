@@ -184,7 +184,8 @@ fn new_partitions_keep_unhealthy_brokers_out_of_their_isrs_but_not_out_of_their_
     let stuck = stop_metadata(&mut cluster, 1);
     repeat(&mut cluster, &stuck, 2);
     report_slow_disk(&mut cluster, 2);
-    let (narrow, wide) = (placed(&mut cluster, "narrow", 2), placed(&mut cluster, "wide", 4));
+    let narrow = placed(&mut cluster, "narrow", 2);
+    let wide = placed(&mut cluster, "wide", 4);
     for index in 0..6 {
         let mut isr = cluster.partition(wide, index).isr;
         isr.sort();

@@ -340,7 +340,8 @@ fn flushed_brokers_register_once_the_silent_ones_are_fenced() {
         let t = before.create(topic("t", &[&[1, 2, 3]]));
         let mut cluster = Cluster::of(before.controller.image().clone());
         (1..=3).for_each(|id| cluster.fall_silent(id));
-        let (mut waiting, mut seconds) = (started.to_vec(), 0);
+        let mut waiting = started.to_vec();
+        let mut seconds = 0;
         while !waiting.is_empty() && seconds < 20 {
             cluster.pass(Duration::from_secs(1));
             seconds += 1;

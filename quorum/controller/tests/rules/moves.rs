@@ -141,7 +141,8 @@ fn the_leader_learns_its_possible_successors_also_from_a_controller_that_names_n
         begin(&mut cluster);
         let named = cluster.hand_overs.pop().unwrap();
         let unnamed = hand_over::Request { successors: Vec::new(), ..named };
-        let (image, partition) = (cluster.controller.image(), cluster.partition(t, 0));
+        let image = cluster.controller.image();
+        let partition = cluster.partition(t, 0);
         assert_eq!(unnamed.possible_successors(image, &partition, shuts_down), named.successors);
         named.successors
     };

@@ -80,7 +80,8 @@ impl Node {
             loader.batch(&Bytes::copy_from_slice(batch.unwrap().2)).unwrap();
         }
         let (replay, stored) = loader.finish();
-        let (end, voter) = (stored.log_end, stored.quorum.last().voters.voters[0].clone());
+        let end = stored.log_end;
+        let voter = stored.quorum.last().voters.voters[0].clone();
         let mut effects = Vec::new();
         let settings = Settings {
             cluster_id: "MkU3OEVBNTcwNTJENDM2Qg".into(),
@@ -218,7 +219,8 @@ fn from_formatted_disks_to_topics_over_crashes_and_a_snapshot() {
     node.input(Input::Tick);
     let (id, _) = node.disk.snapshot.clone().unwrap();
     assert_eq!((id.end, id.epoch), (node.end, LeaderEpoch(2)));
-    let (image, mut disk) = (node.image.clone(), node.disk);
+    let image = node.image.clone();
+    let mut disk = node.disk;
     disk.log.clear(); // The snapshot stands for it.
     let node = Node::start(disk);
     assert_eq!(node.image, image);

@@ -334,7 +334,8 @@ fn where_replicas_lie_is_noted_once() {
     let (mut cluster, t) = three();
     let id = |topic, index| PartitionId { topic, index };
     let found = [(Uuid(7777), vec![id(t, 0), id(t, 9), id(Uuid(9), 0)])];
-    let (before, epoch) = (cluster.partition(t, 0).clone(), cluster.epoch(1));
+    let before = cluster.partition(t, 0).clone();
+    let epoch = cluster.epoch(1);
     let note = |active: &mut flowstone_controller::Active| {
         let decision = active.assign_to_directories(NodeId(1), epoch, &found)?;
         let count = decision.records.len();
@@ -398,7 +399,8 @@ fn cordoned_brokers_take_no_new_replicas() {
     let cordoned = Heartbeat { cordoned_log_dirs: Some(vec![Uuid(1002)]), ..cluster.beat(2) };
     cluster.heartbeat(&cordoned);
     let mut placed = topic("t", &[]);
-    (placed.partitions, placed.replication_factor) = (4, 1);
+    placed.partitions = 4;
+    placed.replication_factor = 1;
     let t = cluster.create(placed);
     for index in 0..4 {
         assert_eq!(*cluster.partition(t, index).replicas, [NodeId(1)]);

@@ -120,7 +120,8 @@ fn describing_tells_mechanisms_and_rounds() {
         let users: Vec<String> = users.iter().map(|user| (*user).into()).collect();
         describe_user_scram_credentials(&image, &users)
     };
-    let (sha_256, sha_512) = (ScramMechanism::Sha256, ScramMechanism::Sha512);
+    let sha_256 = ScramMechanism::Sha256;
+    let sha_512 = ScramMechanism::Sha512;
     let a = ("a".to_string(), Ok(vec![(sha_256, 4096), (sha_512, 8192)]));
     let b = ("b".to_string(), Ok(vec![(sha_512, 4096)]));
     assert_eq!(describe(&[]), [a.clone(), b], "all");

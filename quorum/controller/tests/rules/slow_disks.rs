@@ -82,7 +82,8 @@ fn the_floor_is_kept() {
 /// Broker 1 leads two replicas in two racks. Returns after how many seconds of reports `broker` may leave, within a minute.
 fn leaves_after(broker: i32, change: impl Fn(&mut Cluster, Uuid, u64)) -> Option<u64> {
     let (mut cluster, _) = three_with(|it| it.rack = Some(it.broker_id.to_string()));
-    let (two, epoch) = (cluster.create(topic("two", &[&[1, 2]])), 1 - broker);
+    let two = cluster.create(topic("two", &[&[1, 2]]));
+    let epoch = 1 - broker;
     let seconds = (0..60).find(|second| {
         change(&mut cluster, two, *second);
         cluster.pass(Duration::from_secs(1));
@@ -147,7 +148,8 @@ fn nothing_moves_to_another_slow_disk_or_beside_apache_kafka() {
 fn the_leadership_returns_after_a_minute_and_then_after_a_quarter_of_an_hour() {
     let (mut cluster, t) = three();
     for seconds in [60, 900] {
-        let (leader_epoch, epoch) = (cluster.partition(t, 0).leader_epoch.0, cluster.epoch(1));
+        let leader_epoch = cluster.partition(t, 0).leader_epoch.0;
+        let epoch = cluster.epoch(1);
         assert!(ask(&mut cluster, t, 1, leader_epoch, true));
         let back = [(Uuid(1001), vec![PartitionId { topic: t, index: 0 }])];
         cluster.try_decide(|active| active.assign_to_directories(NodeId(1), epoch, &back)).unwrap();

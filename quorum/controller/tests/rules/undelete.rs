@@ -63,7 +63,8 @@ fn a_topic_comes_back_with_its_id_and_configs_in_a_new_leader_epoch() {
     assert_eq!(cluster.partition(id, 0).leader_epoch, LeaderEpoch(1));
     // A broker that applies both at once keeps its log open.
     records.extend(cluster.last.clone());
-    let (mut late, mut delta) = (before, Delta::default());
+    let mut late = before;
+    let mut delta = Delta::default();
     for record in records {
         late.apply(record, &mut delta).unwrap();
     }
@@ -157,7 +158,8 @@ fn the_controllers_clock_ends_a_topic_and_so_does_a_shorter_time() {
     let (mut cluster, id) = cluster();
     delete(&mut cluster, "t", DELETED, KEEP_MS);
     let request = request(&cluster, id, &[1, 2, 3]);
-    let (last, over) = (Timestamp(DELETED.0 + KEEP_MS - 1), Timestamp(DELETED.0 + KEEP_MS));
+    let last = Timestamp(DELETED.0 + KEEP_MS - 1);
+    let over = Timestamp(DELETED.0 + KEEP_MS);
     end(&mut cluster, &[id], &[], last);
     let mut image = cluster.controller.image().clone();
     assert_eq!(image.kept.count(), 1, "the broker's clock is ahead");
@@ -168,7 +170,8 @@ fn the_controllers_clock_ends_a_topic_and_so_does_a_shorter_time() {
     end(&mut cluster, &[id], &[], over);
     assert_eq!(cluster.controller.image().kept.ended_since(&image.kept), [id]);
 
-    let (name, value) = ("flowstone.undelete.ms".into(), Some("0".into()));
+    let name = "flowstone.undelete.ms".into();
+    let value = Some("0".into());
     apply(
         &mut image,
         [ConfigRecord { resource_type: 4, name, value, ..Default::default() }.into()],
@@ -176,7 +179,8 @@ fn the_controllers_clock_ends_a_topic_and_so_does_a_shorter_time() {
     let ended = end_kept(&image, (NodeId(2), cluster.epoch(2)), &[id], &[], DELETED).unwrap();
     assert_eq!(after(&image, &ended).kept.count(), 0);
 
-    let (name, value) = ("flowstone.repair.pending".into(), Some("true".into()));
+    let name = "flowstone.repair.pending".into();
+    let value = Some("true".into());
     apply(
         &mut image,
         [ConfigRecord { resource_type: 4, name, value, ..Default::default() }.into()],

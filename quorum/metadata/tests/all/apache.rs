@@ -164,8 +164,9 @@ fn our_snapshot_of_apaches_image_reads_back() {
 fn every_batch_of_the_log_is_written_again_byte_for_byte() {
     for (header, batch) in each_batch(LOG) {
         let (_, entry) = log::read_batch(&batch).unwrap();
-        let (offset, epoch, time) =
-            (header.base_offset, header.leader_epoch, header.base_timestamp);
+        let offset = header.base_offset;
+        let epoch = header.leader_epoch;
+        let time = header.base_timestamp;
         let again = match entry {
             Entry::Records(records) => {
                 log::batch(&records, MetadataVersion::LATEST, offset, epoch, time).unwrap()

@@ -64,7 +64,8 @@ proptest! {
     fn images_tell_what_changed(seed: u64, first in 0usize..150, then in 0usize..60) {
         let mut draw = Draw(Random::new(seed));
         let before = image(MetadataVersion::LATEST, first, &mut draw);
-        let (mut after, mut told) = (before.clone(), Delta::default());
+        let mut after = before.clone();
+        let mut told = Delta::default();
         grown(&mut after, &mut told, then, &mut draw);
         let found = Delta::between(&before, &after);
         prop_assert_eq!(&found, &compared(&before, &after));
@@ -96,7 +97,8 @@ fn partitions_of_large_topics_are_found() {
     let partition =
         |partition_id| PartitionRecord { partition_id, topic_id: id, ..Default::default() };
     (0..1000).for_each(|index| before.apply(partition(index).into(), none).unwrap());
-    let (mut after, mut told) = (before.clone(), Delta::default());
+    let mut after = before.clone();
+    let mut told = Delta::default();
     for index in [0, 63, 64, 500, 999] {
         let change =
             PartitionChangeRecord { partition_id: index, topic_id: id, ..Default::default() };

@@ -72,7 +72,8 @@ fn topics_are_found_by_id_and_name_and_listed_by_name() {
 fn epochs_count_changes() {
     let (image0, _) = image([topic("t", T), partition(0)]);
     let after = |change: PartitionChangeRecord| {
-        let (mut image, mut delta) = (image0.clone(), Delta::default());
+        let mut image = image0.clone();
+        let mut delta = Delta::default();
         image.apply(change.into(), &mut delta).unwrap();
         assert!(delta.partitions.contains(&(T, 0)));
         image.topics.partition(P0).unwrap().clone()
@@ -158,7 +159,8 @@ fn clear_elr_clears_one_topic_or_all() {
     let (image0, _) = image([topic("t", T), partition(0), partition(1), with_elr.into()]);
     let clear = |name: &str| ClearElrRecord { topic_name: name.into(), ..Default::default() };
     for name in ["", "t"] {
-        let (mut image, mut delta) = (image0.clone(), Delta::default());
+        let mut image = image0.clone();
+        let mut delta = Delta::default();
         image.apply(clear(name).into(), &mut delta).unwrap();
         let p = image.topics.partition(P0).unwrap();
         assert!(p.eligible.is_empty() && p.last_known.is_empty());
@@ -224,7 +226,8 @@ fn records_that_kafka_ignores_change_nothing() {
         ids(1000).into(),
     ];
     for record in ignored {
-        let (mut after, mut delta) = (before.clone(), Delta::default());
+        let mut after = before.clone();
+        let mut delta = Delta::default();
         assert_eq!(after.apply(record.clone(), &mut delta), Ok(()), "{record:?}");
         assert_eq!((&after, delta), (&before, Delta::default()), "{record:?}");
     }
@@ -325,7 +328,8 @@ fn bootstrap_records_follow_the_release() {
     };
     check("3.3-IV3", &[(METADATA_VERSION, 7)]);
     check("3.9", &[(METADATA_VERSION, 21)]);
-    let (group, transaction) = (("group.version", 1), ("transaction.version", 2));
+    let group = ("group.version", 1);
+    let transaction = ("transaction.version", 2);
     check("4.0", &[(METADATA_VERSION, 25), group, transaction]);
     check("4.1", &[(METADATA_VERSION, 27), (ELR_VERSION, 1), group, transaction]);
     let share_streams = [("share.version", 1), ("streams.version", 1)];
@@ -346,7 +350,9 @@ fn bootstrap_records_follow_the_release() {
 #[test]
 fn too_many_records_for_one_batch_are_refused_or_cut() {
     let records = vec![MetadataRecord::from(NoOpRecord::default()); log::BATCH_RECORDS_MAX + 1];
-    let (version, epoch, now) = (MetadataVersion::LATEST, LeaderEpoch(1), Timestamp(1));
+    let version = MetadataVersion::LATEST;
+    let epoch = LeaderEpoch(1);
+    let now = Timestamp(1);
     assert!(log::batch(&records[1..], version, Offset(5), epoch, now).is_ok());
     let error = log::batch(&records, version, Offset(5), epoch, now).unwrap_err();
     assert_eq!(error, log::LogError::TooLarge { records: 10_001, batches: 2 });

@@ -18,7 +18,8 @@ const APACHE: &str = include_str!("../golden/apache-4.4.0/levels.txt");
 #[test]
 fn every_level_is_kafkas() {
     use std::fmt::Write;
-    let (mut ours, mut before) = (String::new(), MetadataVersion(MetadataVersion::MIN.0 - 1));
+    let mut ours = String::new();
+    let mut before = MetadataVersion(MetadataVersion::MIN.0 - 1);
     for level in MetadataVersion::MIN.0..=MetadataVersion::MAX.0 {
         let v = MetadataVersion(level);
         let at = |record: MetadataRecord| record.version_at(v);
@@ -27,11 +28,15 @@ fn every_level_is_kafkas() {
         let broker = at(RegisterBrokerRecord::default().into());
         assert_eq!(before.records_differ(v), v.changes_records());
         before = v;
-        let (changed, migration, scram) =
-            (v.changes_records(), v.has_zk_migration(), v.has_scram());
-        let (transactions, tokens) = (v.has_transactions(), v.has_delegation_tokens());
-        let (controllers, elr) = (v.has_controller_registration(), v.has_eligible_replicas());
-        let (directories, cordoned) = (v.has_directories(), v.has_cordoned_directories());
+        let changed = v.changes_records();
+        let migration = v.has_zk_migration();
+        let scram = v.has_scram();
+        let transactions = v.has_transactions();
+        let tokens = v.has_delegation_tokens();
+        let controllers = v.has_controller_registration();
+        let elr = v.has_eligible_replicas();
+        let directories = v.has_directories();
+        let cordoned = v.has_cordoned_directories();
         write!(
             ours,
             "metadata.version {level} {v} changed={changed} migration={migration} scram={scram} "
@@ -47,7 +52,8 @@ fn every_level_is_kafkas() {
     let mut levels = 0;
     for line in others.lines() {
         let words: Vec<_> = line.split(' ').collect();
-        let (name, level) = (words[0], words[1].parse().unwrap());
+        let name = words[0];
+        let level = words[1].parse().unwrap();
         let since = MetadataVersion::from_name(words[2]).unwrap();
         let supported = features::supported().into_iter().find(|f| f.name == name).unwrap();
         assert!(supported.max_supported_version >= level, "{line}");
@@ -82,7 +88,8 @@ fn records_differ_over_any_level_that_changed_them() {
 
 fn written(image: &Image) -> Result<Image, LogError> {
     let id = SnapshotId { end: Offset(7), epoch: LeaderEpoch(1) };
-    let (quorum, now) = ((0, &KraftVoters::default()), Timestamp(1));
+    let quorum = (0, &KraftVoters::default());
+    let now = Timestamp(1);
     let mut file = Vec::new();
     snapshot_file::write(image, id, now, quorum, now, |part| file.extend_from_slice(&part))?;
     Ok(snapshot_file::read(&file.into()).unwrap().1)
@@ -91,7 +98,8 @@ fn written(image: &Image) -> Result<Image, LogError> {
 /// As Kafka's image writer: what the version has no record for is no silent loss.
 #[test]
 fn a_snapshot_that_would_lose_something_is_not_written() {
-    let (version, mut old) = (MetadataVersion(10), Image::default());
+    let version = MetadataVersion(10);
+    let mut old = Image::default();
     old.features.insert(METADATA_VERSION.into(), version.0);
     let alice =
         UserScramCredentialRecord { name: "alice".into(), mechanism: 1, ..Default::default() };

@@ -11,7 +11,8 @@ fn golden() -> impl Iterator<Item = (i16, i16, Vec<u8>)> {
     APACHE.lines().map(|line| {
         let mut words = line.split(' ');
         let mut number = || words.next().unwrap().parse().unwrap();
-        let (key, version) = (number(), number());
+        let key = number();
+        let version = number();
         let hex = words.next().unwrap();
         let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         (key, version, (0..hex.len()).step_by(2).map(byte).collect())

@@ -205,7 +205,8 @@ fn a_leader_that_stops_hands_over_at_once() {
 fn a_removed_leader_that_alone_has_the_batch_leads_once_more() {
     let mut cluster = Cluster::new(&[1, 2], settings());
     cluster.run(5_000);
-    let (first, other) = (cluster.leader(), 3 - cluster.leader());
+    let first = cluster.leader();
+    let other = 3 - cluster.leader();
     cluster.cut_off.insert(first);
     let request = RemoveRaftVoterRequest::default()
         .with_cluster_id(None)

@@ -182,7 +182,8 @@ fn a_voter_whose_disk_forgot_that_it_led_stops() {
     let Some(Effect::Send { id, .. }) = pre.last() else { panic!("{pre:?}") };
     let response = Ok(Response::Vote(vote_response(5, 1, false)));
     let effects = one.input(Input::Response { id: *id, response });
-    let (epoch, known) = (LeaderEpoch(5), LeaderEpoch(3));
+    let epoch = LeaderEpoch(5);
+    let known = LeaderEpoch(3);
     assert!(
         effects.contains(&Effect::Fault(Fault::ForgottenEpoch { epoch, known })),
         "{effects:?}"

@@ -91,7 +91,9 @@ pub fn with_log(ids: &[i32], epochs: &[(i32, i64)], end: i64) -> Stored {
 
 pub fn saved(epoch: i32, leader: i32, voted: i32) -> QuorumState {
     let voted_directory = if voted < 0 { Uuid::ZERO } else { key(voted).directory };
-    let (epoch, leader, voted) = (LeaderEpoch(epoch), NodeId(leader), NodeId(voted));
+    let epoch = LeaderEpoch(epoch);
+    let leader = NodeId(leader);
+    let voted = NodeId(voted);
     QuorumState { epoch, leader, voted, voted_directory }
 }
 
@@ -161,7 +163,8 @@ impl One {
 
     pub fn append(&mut self, values: &[&str]) -> Vec<Effect> {
         let (epoch, _) = self.raft.leading().unwrap();
-        let (end, mut effects) = (self.raft.log_end(), Vec::new());
+        let end = self.raft.log_end();
+        let mut effects = Vec::new();
         let batch = batch(end.0, epoch.0, values);
         self.raft.append(self.now, epoch, batch, &mut effects).unwrap();
         self.perform(effects)

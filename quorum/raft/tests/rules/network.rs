@@ -69,7 +69,8 @@ impl Disk {
         let mut epochs: Vec<EpochStart> = vec![];
         for batch in &self.log {
             let header = BatchHeader::parse(batch).unwrap();
-            let (epoch, start) = (header.leader_epoch, header.base_offset);
+            let epoch = header.leader_epoch;
+            let start = header.base_offset;
             if epochs.last().is_none_or(|last| last.epoch < epoch) {
                 epochs.push(EpochStart { epoch, start });
             }
@@ -146,7 +147,8 @@ impl Cluster {
     pub fn start(&mut self, id: i32, disk: Disk, knows_voters: bool) {
         let configured = if knows_voters { self.voters.clone() } else { Quorum::default() };
         let settings = Settings { bootstrap_servers: 3, ..self.settings.clone() };
-        let (stored, mut effects) = (disk.stored(configured), vec![]);
+        let stored = disk.stored(configured);
+        let mut effects = vec![];
         let seed = 40 + id as u64;
         let raft = Raft::start(settings, key(id), voter(id), stored, seed, self.now, &mut effects);
         let node = Node { raft: raft.unwrap(), disk, committed: Offset::ZERO };
@@ -222,7 +224,8 @@ impl Cluster {
                     let quorum = Some(quorum_of(&file).unwrap());
                     let bytes = file.len() as u64;
                     disk.snapshots.insert(id, file);
-                    (disk.start, disk.log) = (id.end, vec![]);
+                    disk.start = id.end;
+                    disk.log = vec![];
                     let file = SnapshotFile { id, bytes, last_timestamp: Timestamp(1) };
                     then.push(Input::SnapshotInstalled { file, quorum });
                 }
@@ -374,7 +377,8 @@ impl Cluster {
     }
 
     pub fn ask(&mut self, id: i32, request: Request) {
-        let (token, listener) = (self.token(), "CONTROLLER".into());
+        let token = self.token();
+        let listener = "CONTROLLER".into();
         self.input(id, Input::Request { token, listener, request: sent(request) });
         self.deliver();
     }

@@ -54,7 +54,8 @@ fn a_log_that_a_snapshot_replaces_is_not_used() {
         let id = SnapshotId { end: Offset(end), epoch: LeaderEpoch(epoch) };
         let file = SnapshotFile { id, bytes: 1, last_timestamp: Timestamp(0) };
         let stored = Stored { snapshots: vec![file], ..with_log(&[1, 2, 3], &[(3, 0)], 20) };
-        let (me, now) = (voter(1), Now::default());
+        let me = voter(1);
+        let now = Now::default();
         Raft::start(settings(), key(1), me, stored, 1, now, &mut vec![]).map(drop)
     };
     let not_replaced = |result| matches!(result, Err(StartError::NotReplaced { .. }));

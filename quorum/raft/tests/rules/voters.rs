@@ -185,7 +185,8 @@ fn a_leader_whose_removal_is_not_committed_stands_again() {
         assert_eq!(one.raft.state_name(), "candidate", "{early:?}");
         one.grant(&votes, &still_vote);
         assert_eq!(one.raft.state_name(), "leader");
-        let (end, epoch) = (one.raft.log_end().0, one.raft.epoch().0);
+        let end = one.raft.log_end().0;
+        let epoch = one.raft.epoch().0;
         for other in &voters[1..] {
             one.fetch(*other, end, epoch);
         }

@@ -62,12 +62,13 @@ fn no_three_tasks_wait_for_each_other() {
 
 /// A task has two steps for each activity, to ask and to begin, and a last step that ends them all.
 fn try_all_orders(tasks: [&[Activity]; 3]) {
-    let (mut seen, mut left) =
-        (alloc::collections::BTreeSet::new(), vec![([0_usize; 3], Activities::default())]);
+    let mut seen = alloc::collections::BTreeSet::new();
+    let mut left = vec![([0_usize; 3], Activities::default())];
     while let Some((steps, before)) = left.pop() {
         let mut goes_on = before == Activities::default();
         for (at, task) in tasks.iter().enumerate() {
-            let (mut steps, mut all) = (steps, before.clone());
+            let mut steps = steps;
+            let mut all = before.clone();
             match (task.get(steps[at] / 2), steps[at] % 2) {
                 (Some(next), 0) => all.ask(*next),
                 (Some(next), _) if all.may_begin(*next) => {

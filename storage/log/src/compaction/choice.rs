@@ -102,7 +102,8 @@ pub fn groups(spans: &[Span], end: Offset, segment_bytes: u32) -> impl Iterator<
     let bytes_max = u64::from(segment_bytes).min(GROUP_BYTES_MAX);
     let mut left = &spans[..spans.partition_point(|span| span.segment.base < end)];
     core::iter::from_fn(move || {
-        let (base, mut bytes) = (left.first()?.segment.base, 0);
+        let base = left.first()?.segment.base;
+        let mut bytes = 0;
         let fits = |span: &&Span| {
             bytes += span.segment.bytes;
             // The indexes hold offsets as 32 bits from the base offset.

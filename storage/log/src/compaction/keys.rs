@@ -90,7 +90,8 @@ impl KeyMap {
             self.before = offset.plus(-1);
         }
         let Ok(relative) = u32::try_from(offset.0 - self.before.0) else { return false };
-        let (at, [a, b, c]) = (self.find(key), key.hash);
+        let at = self.find(key);
+        let [a, b, c] = key.hash;
         let known = self.slots[at][3];
         assert!(relative > known, "offsets grow");
         if known == 0 {
@@ -132,7 +133,8 @@ impl KeyMap {
 
     /// The key's slot, or the free one that it would get. One slot is always free.
     fn find(&self, key: Key) -> usize {
-        let (mut at, [a, b, c]) = (key.first_slot as usize, key.hash);
+        let mut at = key.first_slot as usize;
+        let [a, b, c] = key.hash;
         loop {
             let slot = &self.slots[at];
             if slot[3] == 0 || (slot[0] == a && slot[1] == b && slot[2] == c) {
@@ -160,7 +162,8 @@ mod tests {
 
     #[test]
     fn the_smallest_map_takes_one_key_at_any_offset() {
-        let (mut map, first) = (KeyMap::new(0, 0, 0.0, [7; 16]), Offset(1 << 40));
+        let mut map = KeyMap::new(0, 0, 0.0, [7; 16]);
+        let first = Offset(1 << 40);
         assert!(map.put(map.key(b""), first));
         assert!(!map.put(map.key(b"other"), first.plus(1)));
         assert!(!map.put(map.key(b""), first.plus(1 << 32)), "too far from the first offset");

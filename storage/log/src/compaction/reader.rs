@@ -46,7 +46,8 @@ pub struct SpanReader {
 impl SpanReader {
     /// A reader at the start of the segment.
     pub const fn new(span: Span) -> Self {
-        let (base, bytes) = (span.segment.base, span.segment.bytes);
+        let base = span.segment.base;
+        let bytes = span.segment.bytes;
         Self { span, scanner: Scanner::new(base, 0, base, bytes, true) }
     }
 
@@ -69,7 +70,8 @@ impl SpanReader {
     ) -> Result<Fed, Uncleanable> {
         let mut at = 0;
         loop {
-            let (base, position) = (self.span.segment.base, self.position());
+            let base = self.span.segment.base;
+            let position = self.position();
             let found = match self.scanner.step(&window[at..]) {
                 Step::More(bytes) => return Ok(Fed::More(bytes)),
                 Step::Batch(header) if header.last_offset() < self.span.end => {

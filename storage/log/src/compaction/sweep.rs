@@ -157,7 +157,8 @@ impl Sweep {
 
     /// Forgets what was read of the current group, because the log start offset has passed its first segment.
     pub fn abandon_group(&mut self) {
-        (self.progress, self.cleaned) = (self.before_group.clone(), None);
+        self.progress = self.before_group.clone();
+        self.cleaned = None;
         self.output.clear();
     }
 
@@ -223,7 +224,9 @@ impl Sweep {
 
     /// Decides which records of a batch stay.
     fn choose(&mut self, header: &BatchHeader, batch: &Bytes) -> Result<Kept, BatchError> {
-        let (keeps_tombstones, mut kept, mut at) = (!self.has_expired(header), Kept::default(), 0);
+        let keeps_tombstones = !self.has_expired(header);
+        let mut kept = Kept::default();
+        let mut at = 0;
         self.keys.each_record(batch, |keys, record| {
             let stays = match record.key {
                 Some(key) if record.offset < self.end => {
@@ -251,7 +254,8 @@ impl Sweep {
         batch: &Bytes,
         must_stay: bool,
     ) -> Result<Verdict, Uncleanable> {
-        let (progress, producer) = (&mut self.progress, header.producer_id.0);
+        let progress = &mut self.progress;
+        let producer = header.producer_id.0;
         match progress.transactions.control(header, batch)? {
             Control::Empty if !must_stay => Ok(Verdict::Remove),
             Control::Empty | Control::Other => Ok(Verdict::Keep),
@@ -294,7 +298,8 @@ impl Sweep {
             let known =
                 &mut self.progress.horizons[usize::from(last >= self.rules.expirable_below)];
             let known = known.get_or_insert(Horizon { first: last, last, at });
-            (known.last, known.at) = (last, known.at.min(at));
+            known.last = last;
+            known.at = known.at.min(at);
         }
         Ok(new.map_or(Verdict::Keep, Verdict::Replace))
     }

@@ -132,7 +132,8 @@ impl Replica {
             });
             stage.begin_segment(span, self.log.start(), aborted);
             let file = Bytes::from(self.files[&span.segment.base].clone());
-            let (mut reader, mut bytes) = (SpanReader::new(*span), 0);
+            let mut reader = SpanReader::new(*span);
+            let mut bytes = 0;
             loop {
                 let at = reader.position() as usize;
                 match reader.feed(&file.slice(at..at + bytes), stage, || ())? {
@@ -176,7 +177,8 @@ impl Replica {
             if number == groups_max {
                 return Ok(());
             }
-            let (base, end) = (group[0].segment.base, group[group.len() - 1].end);
+            let base = group[0].segment.base;
+            let end = group[group.len() - 1].end;
             let producers = self.snapshots.get(&base).into_iter().flat_map(ProducerState::active);
             let open: Vec<_> =
                 producers.filter_map(|it| it.transaction_start.map(|_| it.id)).collect();
@@ -186,7 +188,8 @@ impl Replica {
             }
             sweep.begin_output(base);
             assert!(self.read(group, &mut sweep)?);
-            let (mut done, mut file) = (Vec::new(), Vec::new());
+            let mut done = Vec::new();
+            let mut file = Vec::new();
             for piece in sweep.take_output() {
                 match piece {
                     Cleaned::Batch(batch) => file.extend_from_slice(&batch),
@@ -236,9 +239,11 @@ impl Replica {
 
     /// What a `read_committed` consumer gets. As Kafka's, it skips an aborted producer until it sees the marker.
     fn consume(&self) -> Vec<Record> {
-        let (mut waiting, mut skipped) = (self.all_aborted(), BTreeSet::new());
+        let mut waiting = self.all_aborted();
+        let mut skipped = BTreeSet::new();
         waiting.retain(|it| it.last >= self.log.start());
-        let (mut read, stable) = (Vec::new(), self.stable());
+        let mut read = Vec::new();
+        let stable = self.stable();
         for (header, batch) in self.batches_from(Offset::ZERO) {
             if header.last_offset() < self.log.start() || header.base_offset >= stable {
                 continue;
@@ -276,7 +281,8 @@ fn producers(state: &ProducerState) -> Vec<(i64, i16, i32, bool)> {
 
 /// `cleaned` serves what `whole`, which is never cleaned, serves: also after a copy, and after a recovery from any snapshot.
 fn compare(cleaned: &Replica, whole: &Replica) {
-    let (read, all) = (cleaned.consume(), whole.consume());
+    let read = cleaned.consume();
+    let all = whole.consume();
     assert_eq!(table(&read), table(&all));
     assert!(read.iter().all(|record| all.contains(record)), "records never change");
     let keyless = |records: &[Record]| records.iter().filter(|it| it.key.is_none()).count();
@@ -300,7 +306,8 @@ fn compare(cleaned: &Replica, whole: &Replica) {
         assert_eq!(producers(&copy.log.producers), expected);
         assert_eq!(copy.consume(), read);
         let markers = |it: &Replica| it.all_aborted().iter().map(|it| it.last).collect::<Vec<_>>();
-        let (kept, rebuilt) = (markers(cleaned), markers(&copy));
+        let kept = markers(cleaned);
+        let rebuilt = markers(&copy);
         assert!(rebuilt.iter().all(|marker| kept.contains(marker)), "{rebuilt:?} {kept:?}");
     }
 }
@@ -322,7 +329,8 @@ fn consumers_and_new_replicas_see_the_same_after_every_pass() {
         for step in 0..150 {
             cleaned.now.0 += draw(20) as i64;
             cleaned.leader_epoch = LeaderEpoch(step / 20);
-            (whole.now, whole.leader_epoch) = (cleaned.now, cleaned.leader_epoch);
+            whole.now = cleaned.now;
+            whole.leader_epoch = cleaned.leader_epoch;
             let id = draw(5) as usize;
             match draw(10) {
                 0 => {
@@ -351,7 +359,8 @@ fn consumers_and_new_replicas_see_the_same_after_every_pass() {
                 }
                 _ => {
                     let codec = [Codec::None, Codec::None, Codec::Lz4][draw(3) as usize];
-                    let (mut batch, count) = (whole.begin().compressed(codec, None), 1 + draw(4));
+                    let mut batch = whole.begin().compressed(codec, None);
+                    let count = 1 + draw(4);
                     if let Some((epoch, sequence)) = senders.get_mut(id) {
                         batch = batch.producer(ProducerId(id as i64), *epoch, *sequence);
                         batch = if id > 0 { batch.transactional() } else { batch };
@@ -439,7 +448,8 @@ fn a_tombstone_stays_until_its_horizon_and_while_a_replica_may_lack_it() {
     assert!(!replica.is_due());
     replica.clean_all();
     assert_eq!((replica.offsets(), replica.written), (vec![1, 2], 1), "nothing was written again");
-    (replica.now.0, replica.may_expire) = (replica.now.0 + 1, false);
+    replica.now.0 += 1;
+    replica.may_expire = false;
     assert!(!replica.is_due());
     replica.clean_all();
     assert_eq!((replica.offsets(), replica.expired_below), (vec![1, 2], Offset::ZERO));
@@ -495,7 +505,8 @@ fn a_marker_stays_while_a_replica_may_lack_it() {
 /// KAFKA-5413.
 #[test]
 fn segments_are_not_merged_across_more_offsets_than_an_index_holds() {
-    let (mut replica, far) = (Replica::new(1 << 20), i64::from(i32::MAX));
+    let mut replica = Replica::new(1 << 20);
+    let far = i64::from(i32::MAX);
     for (offset, key) in [(0, b"a"), (1, b"b"), (far, b"a"), (far + 1, b"c"), (far + 2, b"b")] {
         let mut batch = BatchBuilder::new(Offset(offset)).leader_epoch(LeaderEpoch(0));
         batch.push(replica.now, Some(key), Some(b"value"), &[]);
@@ -533,7 +544,8 @@ fn a_group_that_grows_becomes_several_segments() {
     replica.append(&batch.build());
     replica.mark(1, 0, ControlType::Abort);
     replica.roll();
-    let (bytes, config) = (replica.log.bytes(), LogConfig::clone(replica.log.config()));
+    let bytes = replica.log.bytes();
+    let config = LogConfig::clone(replica.log.config());
     replica.log.reconfigure(Arc::new(LogConfig { segment_bytes: bytes as u32, ..config }));
     replica.clean_all();
     let spans = replica.log.spans().map(|it| (it.end.0, it.segment.has_aborted));
@@ -546,7 +558,8 @@ fn a_group_that_grows_becomes_several_segments() {
 /// have got the value already.
 #[test]
 fn a_tombstone_outlasts_the_pass_that_removes_the_values_of_its_key() {
-    let (mut leader, mut follower) = (Replica::new(1 << 20), Replica::new(1 << 20));
+    let mut leader = Replica::new(1 << 20);
+    let mut follower = Replica::new(1 << 20);
     leader.put("key", Some("value"));
     follower.put("key", Some("value"));
     leader.put("key", None);
@@ -637,8 +650,8 @@ fn a_quiet_or_large_active_segment_is_rolled() {
         let now = Timestamp(replica.now.0 + after_ms);
         must_roll(&replica.log, &config, replica.checkpoint.first_dirty, now)
     };
-    let (late, segment_ms) =
-        (Compaction { max_lag_ms: 50, ..CONFIG }, replica.log.config().segment_ms);
+    let late = Compaction { max_lag_ms: 50, ..CONFIG };
+    let segment_ms = replica.log.config().segment_ms;
     let early = Compaction { early_roll_bytes: Some(10), ..CONFIG };
     assert!(!rolls(&replica, late, segment_ms + 1), "it is empty");
     replica.put("key", Some("value"));

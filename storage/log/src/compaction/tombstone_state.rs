@@ -15,7 +15,8 @@ pub fn encode(state: TombstoneState) -> String {
 /// `None` if the file is damaged.
 pub fn decode(text: &str) -> Option<TombstoneState> {
     let (offset, node) = Lines::open(text).ok()?.next()?.ok()?.split_once(' ')?;
-    let (offset, node) = (offset.parse().ok()?, node.parse().ok()?);
+    let offset = offset.parse().ok()?;
+    let node = node.parse().ok()?;
     Some(TombstoneState {
         expired_below: (offset >= 0).then_some(Offset(offset)),
         copying_from: (node >= 0).then_some(NodeId(node)),

@@ -22,7 +22,8 @@ pub(super) fn parse(frame: &[u8]) -> Option<Frame> {
     let generation = u64::from_be_bytes(*frame[16..].first_chunk()?);
     let number = u64::from_be_bytes(*frame[24..].first_chunk()?);
     let count = u32::from_be_bytes(*frame[32..].first_chunk()?) as usize;
-    let (mut entries, mut at) = (Vec::new(), FRAME_HEAD_BYTES);
+    let mut entries = Vec::new();
+    let mut at = FRAME_HEAD_BYTES;
     for _ in 0..count {
         entries.push(entry(frame, &mut at)?);
     }
@@ -44,6 +45,8 @@ fn entry(frame: &[u8], at: &mut usize) -> Option<Entry> {
     *at += name;
     let bytes = start..start + len;
     frame.get(bytes.clone())?;
-    let (is_whole, end, missing) = (true, None, Missing::Nothing);
+    let is_whole = true;
+    let end = None;
+    let missing = Missing::Nothing;
     Some(Entry { topic_id, topic, index, segment, position, bytes, is_whole, end, missing })
 }

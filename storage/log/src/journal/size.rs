@@ -33,7 +33,8 @@ impl Demand {
     /// Counts the frames of a commit, also if they do not fit.
     pub fn add(&mut self, bytes: u64, now: Instant) {
         if now >= self.window_ends {
-            (self.window_ends, self.window_bytes) = (now.after(HALF_LASTS), 0);
+            self.window_ends = now.after(HALF_LASTS);
+            self.window_bytes = 0;
         }
         self.window_bytes += bytes;
         self.peak_bytes = self.peak_bytes.max(self.window_bytes);
@@ -79,7 +80,8 @@ mod tests {
 
     /// The sizes in MiB of journals that grow as far as they may, one after the other.
     fn grown(journal_bytes: u64, volume_bytes: u64, shards: usize) -> Vec<u64> {
-        let (limits, mut all) = (Limits::new(journal_bytes, volume_bytes, shards), Vec::new());
+        let limits = Limits::new(journal_bytes, volume_bytes, shards);
+        let mut all = Vec::new();
         for _ in 0..shards {
             let mut bytes = 0;
             while let Some(file) = limits.next_file(bytes, all.iter().copied()) {

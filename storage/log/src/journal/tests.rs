@@ -2,7 +2,8 @@ use super::*;
 use alloc::vec;
 
 fn place(index: i32) -> Place<'static> {
-    let (topic_id, segment) = (Uuid::METADATA_TOPIC, Offset(40));
+    let topic_id = Uuid::METADATA_TOPIC;
+    let segment = Offset(40);
     Place { topic_id, topic: "orders", index, segment, position: 4096 }
 }
 
@@ -319,7 +320,8 @@ fn marks_tell_what_a_replay_creates() {
     let missing = |file: &[Vec<u8>]| -> Vec<Missing> {
         walk(file).frames.iter().flat_map(|(_, it)| &it.entries).map(|it| it.missing).collect()
     };
-    let (nothing, segment) = (Missing::Nothing, Missing::Segment);
+    let nothing = Missing::Nothing;
+    let segment = Missing::Segment;
     let mut file = vec![opening(2), marked(1, Mark::NewDirectory), marked(2, Mark::NewSegment)];
     assert_eq!(missing(&file), [nothing, Missing::Directory, nothing, segment]);
     file.push(page(mark_frame(stamp(3), &[(partition(7), Mark::Deleted)])));

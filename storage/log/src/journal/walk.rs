@@ -67,7 +67,8 @@ impl Walk {
             }
             // The frame that a use begins with brings nothing: the one behind it tells as well which use it is.
             (None, _) if self.at == 0 => {
-                (self.at, self.number) = (FRAME_ALIGN_BYTES as u64, 1);
+                self.at = FRAME_ALIGN_BYTES as u64;
+                self.number = 1;
                 Next::Read
             }
             _ => {
@@ -94,14 +95,16 @@ impl Walk {
         if !is_later || *self.generation.get_or_insert(generation) != generation {
             return false;
         }
-        (self.at, self.number) = (at, frame.stamp.number);
+        self.at = at;
+        self.number = frame.stamp.number;
         self.take(frame);
         true
     }
 
     fn take(&mut self, frame: Frame) {
         self.settled = self.settled.max(frame.stamp.settled);
-        let (at, number) = (self.at, self.number);
+        let at = self.at;
+        let number = self.number;
         self.at += frame.len.next_multiple_of(FRAME_ALIGN_BYTES) as u64;
         self.number += 1;
         self.seen.push(Seen { at, number, frame: Some(frame) });

@@ -50,7 +50,8 @@ impl Log {
         batch: &Bytes,
         now: Timestamp,
     ) -> Result<Segments, NotCopied> {
-        let (base, last) = (header.base_offset, header.last_offset());
+        let base = header.base_offset;
+        let last = header.last_offset();
         if base < self.end {
             return Err(NotCopied::Behind { base, end: self.end });
         }

@@ -101,7 +101,8 @@ impl Log {
 /// The list of markers of a log that was opened, and ends at `end`.
 pub(super) fn restore(mut aborted: Vec<AbortedTransaction>, end: Offset) -> VecDeque<Ended> {
     aborted.sort_unstable_by_key(|it| it.last);
-    let (mut ended, mut oldest) = (VecDeque::new(), end);
+    let mut ended = VecDeque::new();
+    let mut oldest = end;
     for it in aborted.iter().rev().filter(|it| it.last < end) {
         oldest = oldest.min(it.first);
         ended.push_front(Ended { marker: it.last, oldest, transaction: None });

@@ -40,7 +40,8 @@ impl Log {
     /// Whether a batch of the source must be copied. It is a duplicate if it is below the log's end. The batches of its
     /// write were read from offset `from` on.
     pub fn lacks(&self, header: &BatchHeader, from: Offset) -> Result<bool, NotMirrored> {
-        let (base, end) = (header.base_offset, self.end);
+        let base = header.base_offset;
+        let end = self.end;
         if from > end {
             Err(NotMirrored::Missing { from, end })
         } else if header.last_offset() < end {

@@ -39,7 +39,8 @@ impl Log {
         self.sealed.push(segment);
         let markers = self.ended.iter().filter(|ended| ended.marker >= next);
         let producers = self.producers.before(next, markers.filter_map(|ended| ended.transaction));
-        let (snapshot, epochs) = (producers.snapshot(), self.epochs.take_dirty());
+        let snapshot = producers.snapshot();
+        let epochs = self.epochs.take_dirty();
         Some(Sealed { segment, index, times, aborted, next, snapshot, epochs })
     }
 }

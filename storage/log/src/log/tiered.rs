@@ -83,7 +83,9 @@ impl Log {
     /// Removes everything, and continues behind `part`, where the producers had this state.
     pub fn start_behind(&mut self, part: RemotePart, producers: ProducerState, now: Timestamp) {
         self.start_at(part.end, part.start, now);
-        (self.local, self.epochs, self.producers) = (part.end, part.epochs, producers);
+        self.local = part.end;
+        self.epochs = part.epochs;
+        self.producers = producers;
     }
 
     /// When the first local record had arrived, if older records are in tiered storage. Those may have later timestamps than

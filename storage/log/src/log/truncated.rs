@@ -16,8 +16,11 @@ impl Log {
         assert!(active.base <= to, "the segment held the new end");
         assert!(to < self.end, "there is something to remove");
         self.sealed.retain(|segment| segment.base < active.base);
-        (self.active, self.end, self.producers) = (active, to, producers);
-        (self.start, self.local) = (self.start.min(to), self.local.min(to));
+        self.active = active;
+        self.end = to;
+        self.producers = producers;
+        self.start = self.start.min(to);
+        self.local = self.local.min(to);
         self.unlisted_below = self.unlisted_below.min(to);
         self.lacked_below = self.lacked_below.min(to);
         self.ended.retain(|ended| ended.marker < to);
@@ -43,9 +46,13 @@ impl Log {
     pub fn start_at(&mut self, base: Offset, log_start: Offset, now: Timestamp) {
         self.sealed.clear();
         self.ended.clear();
-        (self.unlisted_below, self.lacked_below) = (Offset::ZERO, Offset::ZERO);
+        self.unlisted_below = Offset::ZERO;
+        self.lacked_below = Offset::ZERO;
         self.active = Active::new(base, now);
-        (self.start, self.local, self.end) = (log_start, Offset::ZERO, base);
-        (self.epochs, self.producers) = (Epochs::default(), ProducerState::default());
+        self.start = log_start;
+        self.local = Offset::ZERO;
+        self.end = base;
+        self.epochs = Epochs::default();
+        self.producers = ProducerState::default();
     }
 }

@@ -98,7 +98,8 @@ impl Run {
                 self.add(began.after(load.commit_every).max(now), Event::CommitBegins);
             }
             Event::ReaderAsks(reader) => {
-                let (commits, mut waits) = (self.commits(now), false);
+                let commits = self.commits(now);
+                let mut waits = false;
                 let ticket = self.scheduler.ask(Class::Fetch, READ_BYTES, commits, || {
                     waits = true;
                     reader
@@ -187,7 +188,8 @@ fn commits_on_a_serial_drive_wait_no_longer_than_at_the_lowest_limit() {
         let [run, lowest] =
             [true, false].map(|may_rise| Run::of(SERIAL, Load { may_rise, ..load }));
         for percent in [50, 99] {
-            let (time, at_lowest) = (run.commit_time(percent), lowest.commit_time(percent));
+            let time = run.commit_time(percent);
+            let at_lowest = lowest.commit_time(percent);
             assert!(time <= at_lowest * 21 / 20, "p{percent}: {time:?}, not {at_lowest:?}");
         }
         assert!(run.reads * 100 >= lowest.reads * 95);

@@ -98,7 +98,8 @@ impl ReadLimit {
 
     fn end_round(&mut self, usual: Option<Duration>, may_rise: bool, now: Instant) {
         let Round { time, has_unlimited_reads, .. } = core::mem::take(&mut self.round);
-        let (average, is_reached) = (time / ROUND_COMMITS, core::mem::take(&mut self.is_reached));
+        let average = time / ROUND_COMMITS;
+        let is_reached = core::mem::take(&mut self.is_reached);
         if self.doublings == 0 && !has_unlimited_reads {
             self.at_lowest = Some(average);
         }
@@ -133,7 +134,10 @@ impl ReadLimit {
 
     fn change_to(&mut self, doublings: u32, now: Instant) {
         self.is_on_trial = doublings > self.doublings;
-        (self.doublings, self.changed_at, self.settled_at) = (doublings, now, Instant::NEVER);
-        (self.round, self.is_reached) = (Round::default(), false);
+        self.doublings = doublings;
+        self.changed_at = now;
+        self.settled_at = Instant::NEVER;
+        self.round = Round::default();
+        self.is_reached = false;
     }
 }

@@ -318,7 +318,8 @@ fn kafkas_own_snapshot_goes_through_unchanged() {
     assert_eq!(state.snapshot(), file);
     let producers: Vec<_> = state.active().collect();
     let row = |id, epoch, last_sequence, time, coordinator_epoch, start: Option<i64>| {
-        let (id, last_timestamp) = (ProducerId(id), Timestamp(time));
+        let id = ProducerId(id);
+        let last_timestamp = Timestamp(time);
         let transaction_start = start.map(Offset);
         ActiveProducer {
             id,

@@ -53,7 +53,8 @@ impl ProducerState {
         end: Offset,
         now: Timestamp,
     ) -> Result<Option<Ticket>, ProducerError> {
-        let (producer, epoch) = (write.producer.0, write.epoch);
+        let producer = write.producer.0;
+        let epoch = write.epoch;
         self.check_epoch(producer, epoch)?;
         if self.is_in_transaction(producer, epoch) {
             return Ok(None);
@@ -105,7 +106,8 @@ impl ProducerState {
         &self,
         header: &BatchHeader,
     ) -> Result<Option<i32>, ProducerError> {
-        let (producer, epoch) = (header.producer_id.0, header.producer_epoch);
+        let producer = header.producer_id.0;
+        let epoch = header.producer_epoch;
         let is_open = self.producers.get(&producer).is_some_and(|p| p.transaction.is_some());
         if !header.attributes.is_transactional() {
             return if is_open { Err(ProducerError::InTransaction { producer }) } else { Ok(None) };

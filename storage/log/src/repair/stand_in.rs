@@ -166,9 +166,12 @@ impl<'a> StandIn<'a> {
     }
 
     fn take(&mut self, header: &BatchHeader, batch: &[u8], epochs: &Epochs) -> Result<(), Unfit> {
-        let (base, last, end) = (header.base_offset, header.last_offset(), self.hole.offsets.end);
+        let base = header.base_offset;
+        let last = header.last_offset();
+        let end = self.hole.offsets.end;
         if base >= end {
-            (self.next, self.is_complete) = (end, false);
+            self.next = end;
+            self.is_complete = false;
             return Ok(());
         }
         if !(self.next..=last).contains(&base) || last >= end {
@@ -185,7 +188,8 @@ impl<'a> StandIn<'a> {
             return Err(Unfit::Epoch(base));
         }
         let is_recognised = agrees(CRC) || agrees(CRC.end..batch.len());
-        let (attributes, has_records) = (header.attributes, header.count > 0);
+        let attributes = header.attributes;
+        let has_records = header.count > 0;
         self.is_recognised &= is_recognised;
         self.is_complete &=
             base == self.next && (header.count > header.last_offset_delta || !has_records);

@@ -56,18 +56,22 @@ impl Survey {
 
     /// Looks at `window`, the file's bytes from [`Survey::position`] on.
     pub fn feed(&mut self, window: &Bytes, epochs: &Epochs) -> Result<Surveyed, Unfit> {
-        let (base, bytes, began) = (self.span.segment.base, self.span.segment.bytes, self.position);
+        let base = self.span.segment.base;
+        let bytes = self.span.segment.bytes;
+        let began = self.position;
         // A file may be longer than its batches, if its segment was not stored when it ended.
         while self.position < bytes && self.next < self.span.end {
             let rest = window.slice((self.position - began) as usize..);
             match Scanner::new(base, self.position, self.next, bytes, true).step(&rest) {
                 Step::Batch(header) if header.last_offset() < self.span.end => {
-                    let (len, next) = (header.total_len(), header.last_offset().plus(1));
+                    let len = header.total_len();
+                    let next = header.last_offset().plus(1);
                     let is_in_doubt = epochs.contradict(&header);
                     if !core::mem::replace(&mut self.was_in_doubt, is_in_doubt) && is_in_doubt {
                         return Ok(self.pass_hole(rest.slice(..len), next, true));
                     }
-                    (self.position, self.next) = (self.position + len as u64, next);
+                    self.position += len as u64;
+                    self.next = next;
                 }
                 Step::More(needed) if needed <= self.bytes_max => {
                     return Ok(Surveyed::More(needed));
@@ -94,9 +98,11 @@ impl Survey {
     }
 
     fn pass_hole(&mut self, bytes: Bytes, next: Offset, is_readable: bool) -> Surveyed {
-        let (position, offsets) = (self.position, self.next..next);
+        let position = self.position;
+        let offsets = self.next..next;
         let hole = Hole { position, bytes, offsets, is_readable, lost_end: None };
-        (self.position, self.next) = (hole.end(), next);
+        self.position = hole.end();
+        self.next = next;
         Surveyed::Hole(hole)
     }
 
@@ -105,7 +111,8 @@ impl Survey {
         let left = self.left();
         for at in 1..left {
             let Some(first) = self.intact_at(rest, at, self.next)? else { continue };
-            let (behind, next) = (at + first.total_len(), first.last_offset().plus(1));
+            let behind = at + first.total_len();
+            let next = first.last_offset().plus(1);
             let is_continued = if behind + HEADER_LEN > left {
                 next == self.span.end
             } else {

@@ -46,7 +46,8 @@ fn survey(file: &[u8], epochs: &Epochs, bytes_max: usize) -> Result<Vec<Hole>, U
     let mut segment = Active::new(Offset(10), Timestamp(0)).describe(Timestamp(0));
     segment.bytes = file.len() as u64;
     let mut survey = Survey::new(Span { segment, end: END }, bytes_max);
-    let (mut holes, mut len) = (Vec::new(), 0);
+    let mut holes = Vec::new();
+    let mut len = 0;
     loop {
         let window = Bytes::copy_from_slice(&file[survey.position() as usize..][..len]);
         len = match survey.feed(&window, epochs)? {
@@ -164,7 +165,8 @@ fn replicas_with_damage_of_their_own_fill_one_hole_together() {
 
 #[test]
 fn batches_of_another_history_are_refused() {
-    let (hole, own) = (only_hole(&flipped(&ALL, 2)), OwnLog { is_compacted: false, ..COMPACTED });
+    let hole = only_hole(&flipped(&ALL, 2));
+    let own = OwnLog { is_compacted: false, ..COMPACTED };
     let of_epoch_4 = builder(14).leader_epoch(LeaderEpoch(4));
     for (records, unfit) in [
         (vec![], Unfit::NoBatch(Offset(14))),
@@ -252,7 +254,8 @@ fn a_log_that_is_not_compacted_takes_only_the_lost_end_that_it_has_indexed() {
 
 #[test]
 fn a_wrong_checkpoint_of_the_epochs_changes_no_batch() {
-    let (file, mut wrong) = (batches_at(&ALL), epochs());
+    let file = batches_at(&ALL);
+    let mut wrong = epochs();
     wrong.assign(LeaderEpoch(4), Offset(14));
     assert!(wrong.contradict(&BatchHeader::parse(&batches_at(&[14])).unwrap()));
     let [hole] = survey(&file, &wrong, BYTES_MAX).unwrap().try_into().unwrap();

@@ -105,7 +105,8 @@ impl Client {
 
     /// A login with this token.
     pub fn conversation(&self, token: &Token) -> Box<dyn Conversation> {
-        let (token, extensions) = (&token.text, &self.extensions);
+        let token = &token.text;
+        let extensions = &self.extensions;
         let first = format!("n,,{SEPARATOR}auth=Bearer {token}{SEPARATOR}{extensions}{SEPARATOR}");
         Box::new(WithToken(Some(first.into_bytes())))
     }
@@ -191,7 +192,8 @@ impl fmt::Debug for Token {
 impl Token {
     /// A token without a signature.
     pub fn unsigned(claims: &serde_json::Map<String, Value>, seconds: u32, now: Timestamp) -> Self {
-        let (mut claims, issued) = (claims.clone(), now.0 / 1000);
+        let mut claims = claims.clone();
+        let issued = now.0 / 1000;
         claims.insert("iat".to_owned(), issued.into());
         claims.insert("exp".to_owned(), (issued + i64::from(seconds)).into());
         let claims = jwt::encode(&Value::Object(claims).to_string());

@@ -117,7 +117,9 @@ impl Key {
         let bytes = |name| decode(&text(name)?.replace('+', "-").replace('/', "_"));
         let number = |name| BigNum::from_slice(&bytes(name)?).ok();
         let point = |curve| {
-            let (group, x, y) = (EcGroup::from_curve_name(curve).ok()?, number("x")?, number("y")?);
+            let group = EcGroup::from_curve_name(curve).ok()?;
+            let x = number("x")?;
+            let y = number("y")?;
             PKey::from_ec_key(EcKey::from_public_key_affine_coordinates(&group, &x, &y).ok()?).ok()
         };
         let public = match (text("kty")?, text("crv")) {
@@ -146,7 +148,8 @@ impl Key {
 /// A token has the two numbers of an ECDSA signature side by side. libcrypto needs them in DER.
 fn encoded_ecdsa(signature: &[u8]) -> Option<Vec<u8>> {
     let (r, s) = signature.split_at(signature.len() / 2);
-    let (r, s) = (BigNum::from_slice(r).ok()?, BigNum::from_slice(s).ok()?);
+    let r = BigNum::from_slice(r).ok()?;
+    let s = BigNum::from_slice(s).ok()?;
     EcdsaSig::from_private_components(r, s).ok()?.to_der().ok()
 }
 
@@ -163,8 +166,8 @@ mod tests {
         crypto::prepare_libcrypto();
         let group = EcGroup::from_curve_name(Nid::SECP521R1).unwrap();
         let key = EcKey::generate(&group).unwrap();
-        let (form, mut context) =
-            (PointConversionForm::UNCOMPRESSED, BigNumContext::new().unwrap());
+        let form = PointConversionForm::UNCOMPRESSED;
+        let mut context = BigNumContext::new().unwrap();
         let point = key.public_key().to_bytes(&group, form, &mut context).unwrap();
         let (x, y) = (BASE64.encode(&point[1..67]), BASE64.encode(&point[67..]));
         let keys = format!(r#"{{"keys":[{{"kty":"EC","crv":"P-521","x":"{x}","y":"{y}"}}]}}"#);

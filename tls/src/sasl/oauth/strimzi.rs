@@ -130,7 +130,8 @@ impl Options<'_> {
     fn users(&self) -> Result<Vec<(String, String)>, String> {
         let mut users = Vec::new();
         for of in ["username", "fallback.username"] {
-            let (claim, prefix) = (format!("{of}.claim"), format!("{of}.prefix"));
+            let claim = format!("{of}.claim");
+            let prefix = format!("{of}.prefix");
             let before = self.value(&prefix).unwrap_or_default();
             if self.text(&claim).is_some() || !before.is_empty() {
                 let name = self.needed(&claim, &prefix)?;
@@ -231,7 +232,8 @@ mod tests {
 
     fn read(options: &str, variable: (&str, &str)) -> Result<Strimzi, String> {
         let module = jaas::parse(&format!("a.B required {options};")).unwrap();
-        let (value, read) = (&|_: &str| None, &|_: &str| Ok(Vec::new()));
+        let value = &|_: &str| None;
+        let read = &|_: &str| Ok(Vec::new());
         let settings = Settings { value, read, revocation_lists: &[], clock: || Timestamp(0) };
         let variable = |name: &str| (name == variable.0).then(|| variable.1.to_owned());
         Strimzi::new(&module, &variable, &settings, "")

@@ -66,7 +66,8 @@ pub fn client(properties: &[(&str, &str)]) -> Result<ClientTls, SettingsError> {
 
 /// Carries bytes between the two until neither has any. The errors are those of the client and of the server.
 pub fn talk(client: &mut Session, server: &mut Session) -> [Option<Refusal>; 2] {
-    let (mut refused_by_client, mut refused_by_server) = (None, None);
+    let mut refused_by_client = None;
+    let mut refused_by_server = None;
     while carry(client, server, &mut refused_by_server)
         | carry(server, client, &mut refused_by_client)
     {}
@@ -75,7 +76,8 @@ pub fn talk(client: &mut Session, server: &mut Session) -> [Option<Refusal>; 2] 
 
 /// Carries what `from` has to send, in pieces, as the network may bring it. Returns whether there was anything.
 fn carry(from: &mut Session, to: &mut Session, error: &mut Option<Refusal>) -> bool {
-    let (mut bytes, mut plain) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut plain = Vec::new();
     from.take_outgoing(&mut bytes);
     if error.is_none() {
         *error = bytes.chunks(700).find_map(|part| to.receive(part, &mut plain).err());

@@ -124,7 +124,8 @@ impl Authorizer {
         existing: &BTreeSet<&str>,
         restored: &BTreeSet<&str>,
     ) -> Vec<Difference> {
-        let (all, is_open) = (&self.acls | &manifest.acls, self.is_open == Some(true));
+        let all = &self.acls | &manifest.acls;
+        let is_open = self.is_open == Some(true);
         let mut rows = Vec::new();
         for name in existing.difference(restored) {
             let [before, after] = [&self.acls, &all].map(|acls| TopicState {

@@ -51,8 +51,10 @@ impl Plan<'_> {
 impl<'a, N: Network> Target<'a, N> {
     /// Returns the topics to restore, also those that an earlier attempt has begun or ended.
     pub(super) async fn check(&mut self, chosen: Vec<u32>) -> Result<Vec<Plan<'a>>, CommandError> {
-        let (options, manifest) = (self.options, self.manifest);
-        let (mut plans, mut existing) = (Vec::new(), Vec::new());
+        let options = self.options;
+        let manifest = self.manifest;
+        let mut plans = Vec::new();
+        let mut existing = Vec::new();
         for generation in chosen {
             let name = options.new_name.as_ref().unwrap_or(&manifest.topics[&generation].name);
             match self.plan(generation, name).await? {
@@ -99,7 +101,8 @@ impl<'a, N: Network> Target<'a, N> {
         generation: u32,
         name: &'a str,
     ) -> Result<Option<Plan<'a>>, CommandError> {
-        let (options, topic) = (self.options, &self.manifest.topics[&generation]);
+        let options = self.options;
+        let topic = &self.manifest.topics[&generation];
         let end = options.until.map(|time| format!(":{time}")).unwrap_or_default();
         let mark = if topic.shortfalls(options.until).is_empty() { "" } else { INCOMPLETE };
         let offsets = self.offsets_to_restore(generation).await;

@@ -31,7 +31,8 @@ const OF_THE_CLUSTER: [&str; 9] = [
 pub fn restored_configs(topic: &Topic, target: &Configs, overrides: &Configs, now: i64) -> Fitted {
     let is_in = |prefixes: &[&str], key: &str| prefixes.iter().any(|it| key.starts_with(it));
     let is_restored = |key: &str| !is_in(&NOT_RESTORED, key) && !overrides.contains_key(key);
-    let (mut wanted, mut warnings) = (topic.configs.clone(), Vec::new());
+    let mut wanted = topic.configs.clone();
+    let mut warnings = Vec::new();
     wanted.retain(|key, _| is_restored(key));
     for (key, value) in source_defaults(topic) {
         let Some(default) = target.get(&key).filter(|it| **it != value && is_restored(&key)) else {

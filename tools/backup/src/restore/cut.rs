@@ -16,7 +16,8 @@ pub struct Cut {
 
 /// Cuts a segment before its first record with a timestamp after `until`. `None` if it has no such record.
 pub fn cut(segment: &Segment, until: i64) -> Result<Option<Cut>, BatchError> {
-    let (all, limits) = (&segment.batches, Limits::default());
+    let all = &segment.batches;
+    let limits = Limits::default();
     for batch in batches(all) {
         let (position, header, batch) = batch?;
         if header.max_timestamp.0 <= until {

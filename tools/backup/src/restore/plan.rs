@@ -20,7 +20,8 @@ impl<N: Network> Target<'_, N> {
         &mut self,
         plans: &mut [Plan<'_>],
     ) -> Result<(Vec<Difference>, BTreeSet<Acl>), CommandError> {
-        let (options, manifest) = (self.options, self.manifest);
+        let options = self.options;
+        let manifest = self.manifest;
         let (authorizer, is_refused) = self.authorizer(plans).await?;
         let mut rows = Vec::new();
         for plan in plans.iter_mut().filter(|it| it.takes_records()) {
@@ -71,7 +72,8 @@ impl<N: Network> Target<'_, N> {
         &mut self,
         plans: &[Plan<'_>],
     ) -> Result<(Option<Authorizer>, bool), CommandError> {
-        let (options, manifest) = (self.options, self.manifest);
+        let options = self.options;
+        let manifest = self.manifest;
         self.retry(async |cluster| cluster.refresh(Some(&[])).await).await?;
         let is_source = self.is_source();
         let has_acls =
@@ -105,7 +107,9 @@ impl<N: Network> Target<'_, N> {
 
     /// The topic in the backup, the restored topic, and the partitions whose wrong keys are only a guess.
     async fn states(&self, plan: &Plan<'_>) -> (TopicState, TopicState, Vec<i32>) {
-        let (options, manifest, topic) = (self.options, self.manifest, plan.topic);
+        let options = self.options;
+        let manifest = self.manifest;
+        let topic = plan.topic;
         let mut before = TopicState { configs: topic.configs.clone(), ..TopicState::default() };
         let mut after = before.clone();
         if let Stage::Absent(new, _) = &plan.stage {

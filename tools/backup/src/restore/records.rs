@@ -49,7 +49,9 @@ impl<N: Network> Target<'_, N> {
         plan: &mut Plan<'_>,
         key: PartitionKey,
     ) -> Result<i64, CommandError> {
-        let (index, mut end, mut batches) = (key.index, plan.written(key.index), Vec::new());
+        let index = key.index;
+        let mut end = plan.written(key.index);
+        let mut batches = Vec::new();
         let until = self.options.end_of(plan.topic);
         let mut schemas = self.options.until.filter(|_| until.is_none()).map(SchemasUntil::new);
         let unreadable = |why: BatchError| CommandError::Failed(why.to_string());
@@ -97,7 +99,8 @@ impl<N: Network> Target<'_, N> {
         if batches.is_empty() {
             return Ok(end);
         }
-        let (to, source) = ((plan.name, index), &plan.source);
+        let to = (plan.name, index);
+        let source = &plan.source;
         self.retry(async |cluster| cluster.write_mirrored(to, source, end, &batches).await).await
     }
 

@@ -34,7 +34,8 @@ impl SchemasUntil {
         if self.end.is_none() {
             self.end = cut(segment, self.time)?.map(|it| it.end);
         }
-        let (limits, mut kept) = (Limits::default(), Vec::new());
+        let limits = Limits::default();
+        let mut kept = Vec::new();
         for batch in batches(&segment.batches) {
             let (_, header, batch) = batch?;
             let mut batch = segment.batches.slice_ref(batch);

@@ -23,7 +23,8 @@ impl<N: Network> Target<'_, N> {
         &mut self,
         plan: &mut Plan<'_>,
     ) -> Result<BTreeMap<i32, i64>, CommandError> {
-        let (name, mut ends) = (plan.name, BTreeMap::new());
+        let name = plan.name;
+        let mut ends = BTreeMap::new();
         match plan.stage {
             Stage::Absent(..) | Stage::Begun(_) => {
                 self.prepare(plan).await?;

@@ -19,7 +19,8 @@ impl<N: Network> Session<'_, N> {
         if !Box::pin(self.check_lineage(&unlisted)).await? {
             return Ok(());
         }
-        let (options, now) = (self.options, self.host.wall_clock());
+        let options = self.options;
+        let now = self.host.wall_clock();
         let is_chosen = |name: &str| options.selection.is_chosen(name);
         let topics = self.writer.manifest().topics.iter();
         let existing = topics.filter(|(_, it)| it.ended.is_none() && is_chosen(&it.name));
@@ -84,7 +85,8 @@ impl<N: Network> Session<'_, N> {
         if !is_due || !["", survey::cluster_id(&self.cluster)].contains(&&*id) {
             return Ok(true);
         }
-        let (began, before) = (self.now(), Lineage(self.writer.manifest().lineage.clone()));
+        let began = self.now();
+        let before = Lineage(self.writer.manifest().lineage.clone());
         self.lineage_at = Some(began);
         match self.cluster.lineage().await {
             Ok(now) if is_empty && now.has_lost(&before) => {

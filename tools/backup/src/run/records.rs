@@ -37,7 +37,8 @@ impl<N: Network> Session<'_, N> {
             return Ok(0);
         }
         let before = self.bytes;
-        (self.rounds, self.is_behind) = (self.rounds + 1, false);
+        self.rounds += 1;
+        self.is_behind = false;
         for (leader, mut wanted) in self.wanted() {
             wanted.retain(|it| only.is_none_or(|generation| it.generation == generation));
             if wanted.is_empty()
@@ -46,7 +47,8 @@ impl<N: Network> Session<'_, N> {
             {
                 continue;
             }
-            let (began, time) = (self.now(), self.host.wall_clock());
+            let began = self.now();
+            let time = self.host.wall_clock();
             let fetched = self.ask(leader, &wanted, time).await;
             let is_timeout = self.is_timeout(began);
             let Some(fetched) =
@@ -120,7 +122,8 @@ impl<N: Network> Session<'_, N> {
 
     /// The partitions to fetch, by leader. Their order rotates, since a full response leaves out the last ones.
     fn wanted(&mut self) -> BTreeMap<i32, Vec<Wanted>> {
-        let (mut all, mut leaderless) = (BTreeMap::<i32, Vec<Wanted>>::new(), Vec::new());
+        let mut all = BTreeMap::<i32, Vec<Wanted>>::new();
+        let mut leaderless = Vec::new();
         for (name, generation) in self.generations.iter().map(|(name, it)| (name, *it)) {
             let topic = &self.writer.manifest().topics[&generation];
             if !topic.takes_records() {
@@ -176,8 +179,9 @@ impl<N: Network> Session<'_, N> {
     ) -> Result<(), CommandError> {
         let topic = self.writer.manifest().topics[&key.generation].name.clone();
         let name = format!("{topic}-{}", key.index);
-        let (position, lag, now) =
-            (self.writer.position(key).0, self.lag(key), self.host.wall_clock());
+        let position = self.writer.position(key).0;
+        let lag = self.lag(key);
+        let now = self.host.wall_clock();
         let lost = || format!("{name}: the cluster has lost records before offset {position}");
         if data.diverging_epoch.end_offset >= 0 {
             return Err(self.end_generation(key.generation, &lost()));
@@ -267,7 +271,8 @@ impl<N: Network> Session<'_, N> {
 
     /// Continues at the source's log start offset.
     fn skip(&mut self, key: PartitionKey, topic: &str, start: i64) -> Result<(), CommandError> {
-        let (missed, index) = (self.writer.missed_before(key, start), key.index);
+        let missed = self.writer.missed_before(key, start);
+        let index = key.index;
         if missed > 0 && !self.options.selection.is_purged(topic) {
             self.missed += missed;
             let (first, last) = (start - missed, start - 1);

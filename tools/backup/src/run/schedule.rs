@@ -24,8 +24,10 @@ impl<N: Network> Session<'_, N> {
     pub(super) async fn copy(&mut self) -> Result<(), CommandError> {
         let Options { once, interval, .. } = *self.options;
         self.survey(true).await?;
-        let (mut surveyed, mut committed) = (self.now(), self.now());
-        let (mut expired, mut idle_since) = (None, None);
+        let mut surveyed = self.now();
+        let mut committed = self.now();
+        let mut expired = None;
+        let mut idle_since = None;
         while !(self.host.is_stopping() || once && self.is_complete()) {
             let bytes = self.round(None).await?;
             idle_since = (bytes == 0).then(|| idle_since.unwrap_or_else(|| self.now()));
@@ -154,7 +156,8 @@ impl<N: Network> Session<'_, N> {
         let unmatched = self.remarks.iter().filter(|it| it.is_failure).count();
         // An alert on the problems must also fire for a backup that is only slow.
         let problems = (self.problems.len() + unmatched).max(usize::from(!incomplete.is_empty()));
-        let (topics, new_bytes) = (self.generations.len(), std::mem::take(&mut self.bytes));
+        let topics = self.generations.len();
+        let new_bytes = std::mem::take(&mut self.bytes);
         self.host.report(Event::Manifest { number, topics, new_bytes, problems, incomplete });
         Ok(())
     }
@@ -174,7 +177,8 @@ impl<N: Network> Session<'_, N> {
 
     /// Merges for about the time of a pause. Returns whether there is more to merge. No failure of a merge ends the run.
     async fn merge(&mut self) -> bool {
-        let (began, mut keys) = (self.now(), self.writer.manifest().partition_keys());
+        let began = self.now();
+        let mut keys = self.writer.manifest().partition_keys();
         // Each call goes on after the partition at which the previous call ended.
         let first = keys.partition_point(|key| Some(*key) <= self.merged_last);
         keys.rotate_left(first);

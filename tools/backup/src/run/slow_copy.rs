@@ -41,7 +41,8 @@ impl<N: Network> Session<'_, N> {
         let positions = BTreeMap::from([(index, 0)]);
         let mut fetcher =
             Fetcher::new(topic.to_owned(), positions, IsolationLevel::ReadUncommitted);
-        let (began, mut count) = (self.now(), 0);
+        let began = self.now();
+        let mut count = 0;
         while fetcher.positions[&index] < end {
             if self.elapsed(began) >= COUNTED_WITHIN || self.host.is_stopping() {
                 return None;

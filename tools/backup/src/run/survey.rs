@@ -141,7 +141,8 @@ pub async fn configs(
     now: i64,
 ) -> Result<(), CommandError> {
     let names: Vec<String> = generations.keys().cloned().collect();
-    let (mut never_read, mut outdated) = (Ok(()), Ok(()));
+    let mut never_read = Ok(());
+    let mut outdated = Ok(());
     for names in names.chunks(TOPICS_PER_REQUEST) {
         for (name, configs) in cluster.topic_configs(names).await? {
             let Some(generation) = generations.get(&name) else { continue };
@@ -172,7 +173,8 @@ pub async fn groups(
     generations: &Generations,
     now: i64,
 ) -> Result<(), Error> {
-    let (brokers, mut result): (Vec<i32>, _) = (cluster.brokers.keys().copied().collect(), Ok(()));
+    let brokers: Vec<i32> = cluster.brokers.keys().copied().collect();
+    let mut result = Ok(());
     for broker in brokers {
         result = result.and(groups_of(cluster, broker, writer, generations, now).await);
     }

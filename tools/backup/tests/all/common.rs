@@ -57,7 +57,8 @@ impl Memory {
     /// The batches of these partitions, one after the other.
     pub fn read_in(&self, manifest: &Manifest, keys: &[PartitionKey]) -> Result<Vec<u8>, Error> {
         let archive = self.archive();
-        let (mut segments, mut batches) = (Segments::new(&archive, manifest), Vec::new());
+        let mut segments = Segments::new(&archive, manifest);
+        let mut batches = Vec::new();
         for key in keys {
             segments.add(*key, 0);
         }
@@ -100,7 +101,8 @@ impl Store for Memory {
             }
             _ => self.change(|objects| action.apply(name, objects)),
         };
-        let (now_ms, end_ms) = (Rc::clone(&self.now_ms), self.now_ms.get() + 50);
+        let now_ms = Rc::clone(&self.now_ms);
+        let end_ms = self.now_ms.get() + 50;
         Box::pin(async move {
             now_ms.update(|now| now.max(end_ms));
             outcome

@@ -103,7 +103,8 @@ fn a_backup_of_version_1_is_read() {
 /// The file has each field that 0.2.0 stores, and no later one. It was derived from the types of that release.
 #[test]
 fn a_manifest_of_0_2_0_is_read_whole() {
-    let (store, object) = (Memory::default(), include_str!("../golden/manifest-0.2.0.json"));
+    let store = Memory::default();
+    let object = include_str!("../golden/manifest-0.2.0.json");
     store.objects.borrow_mut().insert(format!("manifests/{:020}.json", 2), object.into());
     let manifest = store.manifest().unwrap();
     assert_eq!(serde_json::to_string(&manifest).unwrap(), object.lines().nth(1).unwrap());
@@ -115,7 +116,8 @@ fn a_manifest_of_0_2_0_is_read_whole() {
 
 #[test]
 fn a_generation_with_unknown_transactions_does_not_continue_after_a_gap() {
-    let (store, golden) = (Memory::default(), include_str!("../golden/version-1-plain.json"));
+    let store = Memory::default();
+    let golden = include_str!("../golden/version-1-plain.json");
     store.objects.replace(serde_json::from_str(golden).unwrap());
     for (stable, high_watermark, continues) in [(8, 12, false), (14, 14, false), (12, 12, true)] {
         let mut writer = store.writer().unwrap();

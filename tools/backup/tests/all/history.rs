@@ -70,7 +70,8 @@ fn the_manifest_stays_small() {
 
 #[test]
 fn the_largest_buffers_are_written_above_the_limit() {
-    let (store, second) = (Memory::default(), PartitionKey { index: 1, ..FIRST });
+    let store = Memory::default();
+    let second = PartitionKey { index: 1, ..FIRST };
     let sizes = Sizes { segment_bytes: 1 << 20, buffered_bytes_max: log(0..6).len(), ..TINY };
     let mut writer = at_once(Writer::open(store.archive(), None, sizes, 0)).unwrap();
     see(&mut writer, "a", 0);
@@ -83,7 +84,8 @@ fn the_largest_buffers_are_written_above_the_limit() {
 #[test]
 fn a_second_writer_and_another_cluster_are_refused() {
     let store = Memory::default();
-    let (mut one, mut other) = (store.writer().unwrap(), store.writer().unwrap());
+    let mut one = store.writer().unwrap();
+    let mut other = store.writer().unwrap();
     see(&mut one, "a", 0);
     see(&mut other, "a", 0);
     copy(&mut one, FIRST, 4, 0).unwrap();

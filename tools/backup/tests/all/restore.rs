@@ -35,7 +35,8 @@ fn a_restore_at_a_time_has_each_later_schema_and_no_later_deletion() {
         ("SCHEMA", "c", true),
         ("SCHEMA", "c", false),
     ];
-    let (mut schemas, mut offsets) = (SchemasUntil::new(2), Vec::new());
+    let mut schemas = SchemasUntil::new(2);
+    let mut offsets = Vec::new();
     for (base, pair) in (0..).step_by(2).zip(log.chunks(2)) {
         let mut batch = BatchBuilder::new(Offset(base));
         for (time, (kind, subject, has_value)) in (base..).zip(pair) {

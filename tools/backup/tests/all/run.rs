@@ -108,7 +108,8 @@ impl Socket for &Broker {
     }
 
     fn exchange(&self, frame: Bytes) -> impl Future<Output = Result<Bytes, String>> {
-        let (request, mut parts) = (flowstone_wire::decode(frame.slice(4..)).unwrap(), Vec::new());
+        let request = flowstone_wire::decode(frame.slice(4..)).unwrap();
+        let mut parts = Vec::new();
         request.header.reply_to().encode(&self.answer(&request.body), &mut parts).unwrap();
         ready(Ok(Bytes::from(parts.concat()).slice(4..)))
     }

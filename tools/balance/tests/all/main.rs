@@ -94,7 +94,8 @@ fn plans_keep_replicas_and_racks_apart_and_leave_nothing_to_do() {
         }
         // One more than there are brokers: a replica may be on a broker that is not registered.
         let used = 1 + random.below(brokers.len() + 1);
-        let (count, factor) = (random.below(120), 1 + random.below(used.min(4)));
+        let count = random.below(120);
+        let factor = 1 + random.below(used.min(4));
         let mut partitions = skewed(&mut random, count, used, factor);
         for partition in &mut partitions {
             partition.traffic = random.between(0, 1000).pow(2) * u64::from(random.one_in(3));

@@ -33,7 +33,8 @@ impl List {
             Some(name) => ("partitions", partitions(&manifest, name)?),
             None => ("topics", topics(&manifest)),
         };
-        let (cluster, time) = (&manifest.cluster_id, time_text(manifest.time));
+        let cluster = &manifest.cluster_id;
+        let time = time_text(manifest.time);
         if common.json {
             return Ok(print_json(
                 &json!({ "cluster_id": cluster, "time": time, rows: table.to_json() }),
@@ -133,7 +134,8 @@ impl Verify {
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
         let archive = self.location.archive(common)?;
         let newest = self.location.number(&archive)?;
-        let (mut damage, mut whole) = (Vec::new(), None);
+        let mut damage = Vec::new();
+        let mut whole = None;
         let mut note = |error: Error, text: Option<String>| match &error {
             Error::Missing(object) | Error::Damaged(object) => {
                 let problem = text.unwrap_or_else(|| error.to_string());
@@ -156,18 +158,20 @@ impl Verify {
             }
         }
         let (number, manifest) = whole.unwrap_or_default();
-        let (process, mut reader) =
-            (Process::new(common.json, Some(BYTES)), Segments::new(&archive, &manifest));
+        let process = Process::new(common.json, Some(BYTES));
+        let mut reader = Segments::new(&archive, &manifest);
         process.report(Event::Planned(manifest.topics.values().map(|it| it.sum().bytes).sum()));
         for key in manifest.partition_keys() {
             reader.add(key, 0);
         }
-        let (mut segments, mut bytes) = (0, 0);
+        let mut segments = 0;
+        let mut bytes = 0;
         for key in manifest.partition_keys() {
             while let Some(segment) = block_on(reader.read(key)) {
                 match segment {
                     Ok(segment) => {
-                        (segments, bytes) = (segments + 1, bytes + segment.entry.bytes);
+                        segments += 1;
+                        bytes += segment.entry.bytes;
                         process.report(Event::Advanced(segment.entry.bytes));
                     }
                     Err(unreadable) => {

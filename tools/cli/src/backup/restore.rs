@@ -111,7 +111,8 @@ impl Restore {
         if self.confirm.dry_run && restored == Err(CommandError::NotApproved) {
             return Ok(plan_table(&plan).print(common.json)?);
         }
-        let (mut table, mut with_gaps) = (Table::new(&["topic", "partition", "end"]), Vec::new());
+        let mut table = Table::new(&["topic", "partition", "end"]);
+        let mut with_gaps = Vec::new();
         let mut outdated = Vec::new();
         for Restored { name, ends, has_gaps, is_outdated } in restored.map_err(failure)? {
             for (index, end) in ends {

@@ -65,7 +65,8 @@ impl Run {
             )?;
             signal_hook::flag::register(signal, Arc::clone(&process.stop))?;
         }
-        let (archive, mut cluster) = (self.location.archive(common)?, common.connect()?);
+        let archive = self.location.archive(common)?;
+        let mut cluster = common.connect()?;
         cluster.refresh(None)?;
         let random = u64::from_be_bytes(flowstone_tls::random());
         let writer = Writer::open(archive, self.location.manifest, Sizes::default(), random);

@@ -57,8 +57,9 @@ async fn serve(store: ObjectStore, mut jobs: Mailbox<Job>, hint: &'static str) {
     };
     let turns = Semaphore::new(ACTIONS_AT_ONCE);
     loop {
-        let (store, turn, Job { name, action, reply }) =
-            (store.clone(), turns.acquire().await, jobs.recv().await);
+        let store = store.clone();
+        let turn = turns.acquire().await;
+        let Job { name, action, reply } = jobs.recv().await;
         spawn(async move {
             let frees_records = matches!(action, Action::Delete) && name.starts_with("topics/");
             let outcome = perform(&store, &name, action).await;

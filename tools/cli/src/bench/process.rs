@@ -139,7 +139,8 @@ mod tests {
     fn our_own_listener_is_found() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (own, peer) = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
+        let own = stream.local_addr().unwrap();
+        let peer = stream.peer_addr().unwrap();
         assert_eq!(listening_on(own, peer), Some(std::process::id()));
         assert!(
             Cpu::of(std::process::id()).is_some() && resident_bytes(std::process::id()) > Some(0)

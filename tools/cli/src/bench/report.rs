@@ -211,7 +211,9 @@ mod tests {
         for micros in 1..=10_000 {
             outcome.latency.record(micros).unwrap();
         }
-        (outcome.requests, outcome.records, outcome.bytes) = (10_000, 100_000, 2_000_000_000);
+        outcome.requests = 10_000;
+        outcome.records = 100_000;
+        outcome.bytes = 2_000_000_000;
         let cpu = Cpu { user: 1.0, system: 3.0, threads: [("shard-0".to_owned(), 3.5)].into() };
         let broker = Some((7, cpu.clone(), 48_000_000));
         Report {

@@ -96,7 +96,8 @@ pub struct Blocking(pub RefCell<Wire>);
 
 impl Blocking {
     fn write(&self, frame: Bytes) -> io::Result<()> {
-        let (mut wire, mut out) = (self.0.borrow_mut(), VecDeque::from([frame]));
+        let mut wire = self.0.borrow_mut();
+        let mut out = VecDeque::from([frame]);
         wire.encrypt(&mut out, 0)?;
         wire.stream.write_all(&out[0])
     }

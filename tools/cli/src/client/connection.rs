@@ -265,7 +265,8 @@ mod tests {
         let login =
             async { network.connect(&address, Duration::from_mins(1)).await.err().unwrap() };
         let servers = async {
-            let (mut of_broker, mut header) = (accept(&broker).await, [0; 12]);
+            let mut of_broker = accept(&broker).await;
+            let mut header = [0; 12];
             let of_broker = offload(move || {
                 of_broker.read_exact(&mut header).unwrap();
                 let no_apis = [&[0, 0, 0, 12], &header[8..], &[0, 0, 1, 0, 0, 0, 0, 0]].concat();

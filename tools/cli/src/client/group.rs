@@ -142,7 +142,9 @@ impl Member {
             assignments = assign_all(&joined, &wanted, &counts);
             self.shared_out = Some(SharedOut { topics, counts, compared: Instant::now() });
         }
-        let (group, id, generation) = (self.group.clone(), self.id.clone(), self.generation);
+        let group = self.group.clone();
+        let id = self.id.clone();
+        let generation = self.generation;
         let response = block_on(self.connection.call(|version| {
             let request = SyncGroupRequest::default()
                 .with_group_id(group)
@@ -184,7 +186,8 @@ impl Member {
             Subscription { topics: vec![self.topic.clone()], ..Subscription::default() };
         let metadata = versioned(&subscription);
         loop {
-            let (group, id) = (self.group.clone(), self.id.clone());
+            let group = self.group.clone();
+            let id = self.id.clone();
             let protocol = JoinGroupRequestProtocol::default()
                 .with_name(string(ASSIGNOR))
                 .with_metadata(metadata.clone());
@@ -213,7 +216,9 @@ impl Member {
         if self.last_heartbeat.elapsed() < HEARTBEAT_EVERY {
             return Ok(false);
         }
-        let (group, id, generation) = (self.group.clone(), self.id.clone(), self.generation);
+        let group = self.group.clone();
+        let id = self.id.clone();
+        let generation = self.generation;
         let response = block_on(self.connection.call(|_| {
             HeartbeatRequest::default()
                 .with_group_id(group)
@@ -252,7 +257,8 @@ impl Member {
 
     /// Leaves, so that the others need not wait for the session to end.
     pub fn leave(&mut self) -> Result<(), Failure> {
-        let (group, id) = (self.group.clone(), self.id.clone());
+        let group = self.group.clone();
+        let id = self.id.clone();
         let response = block_on(self.connection.call(|version| {
             let request = LeaveGroupRequest::default().with_group_id(group);
             if version >= 3 {
@@ -421,8 +427,10 @@ fn range(
     for (topic, members) in wanted {
         let mut members = members.clone();
         members.sort();
-        let (count, among) = (counts.get(topic).copied().unwrap_or(0), members.len() as i32);
-        let (each, more) = (count / among, count % among);
+        let count = counts.get(topic).copied().unwrap_or(0);
+        let among = members.len() as i32;
+        let each = count / among;
+        let more = count % among;
         let mut next = 0;
         for (at, member) in members.into_iter().enumerate() {
             let end = next + each + i32::from((at as i32) < more);

@@ -52,7 +52,8 @@ impl OwnNode {
 
     /// The node of this file, if this user may read the file. JAAS lines that only the service has may be missing.
     pub fn of_file(path: &Path) -> Option<Self> {
-        let (name, bytes) = (path.display().to_string(), fs::read(path).ok()?);
+        let name = path.display().to_string();
+        let bytes = fs::read(path).ok()?;
         let loaded = Config::load_for_tool(File { name: &name, bytes: &bytes }, OUTSIDE).ok()?;
         Self::of(loaded.config)
     }
@@ -77,21 +78,23 @@ impl OwnNode {
     pub fn security(&self) -> Result<Security, Failure> {
         let config = &*self.config;
         let read = || {
-            let (tls, accounts) =
-                (block_on(load_for_start(config, Caller::Tool))?, Accounts::new(config)?);
+            let tls = block_on(load_for_start(config, Caller::Tool))?;
+            let accounts = Accounts::new(config)?;
             let (tls, account) = if self.is_broker() {
                 (tls.to_brokers, accounts.to_brokers)
             } else {
                 (tls.to_controllers, accounts.to_controllers.map(Ok))
             };
-            let (tls, account) = (tls.transpose(), account.transpose());
+            let tls = tls.transpose();
+            let account = account.transpose();
             anyhow::Ok(Security::with(
                 tls.map_err(anyhow::Error::msg)?,
                 account.map_err(anyhow::Error::msg)?,
             ))
         };
         read().map_err(|why| {
-            let (node, why) = (config.settings.node_id, config.without_secrets(format!("{why:#}")));
+            let node = config.settings.node_id;
+            let why = config.without_secrets(format!("{why:#}"));
             Failure::Usage(format!(
                 "cannot connect with the credentials of node {node}: {why}. Correct that, or give -b and --command-config"
             ))
@@ -118,7 +121,8 @@ mod tests {
     fn credentials_go_to_the_listener_of_the_nodes_if_a_client_needs_any() {
         let nodes = "inter.broker.listener.name=NODES\nadvertised.listeners=NODES://n1:9094";
         let acls = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
-        let (both, own) = ("PLAIN://b:9092,NODES://:9094", Some("n1:9094".to_owned()));
+        let both = "PLAIN://b:9092,NODES://:9094";
+        let own = Some("n1:9094".to_owned());
         assert_eq!(secured("broker", "NODES://:9094", nodes), own);
         assert_eq!(secured("broker", both, nodes), None);
         assert_eq!(secured("broker", both, &format!("{nodes}\n{acls}")), own);

@@ -180,7 +180,8 @@ impl Registry {
         let headers = self.login.headers().await?;
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let query = subject.map(|it| format!("&subject={}", escaped(it))).unwrap_or_default();
-        let (mut failure, mut lacks_subject) = (None::<Unanswered>, false);
+        let mut failure = None::<Unanswered>;
+        let mut lacks_subject = false;
         for server in &self.servers {
             let answer = ask(server, path, &format!("deleted=true{query}"), &headers).await;
             let (why, may_pass) = match answer {

@@ -55,8 +55,9 @@ impl Security {
             let security = Self::new(settings, cas, path, |settings, _| {
                 let mechanism =
                     (settings.value)("sasl.mechanism").and_then(|it| Mechanism::named(&it));
-                let (mechanism, user, password) =
-                    (mechanism.ok_or(NEEDED)?, String::new(), String::new());
+                let mechanism = mechanism.ok_or(NEEDED)?;
+                let user = String::new();
+                let password = String::new();
                 Ok(Credentials::Password(Account { mechanism, user, password, is_token: false }))
             })?;
             if security.account.is_some() { Ok(security) } else { Err(NEEDED.to_owned()) }

@@ -63,7 +63,8 @@ pub fn of_file(
         mechanisms.insert(SaslMechanism::ScramSha512.name());
     }
     let users = properties::parse(&properties::decode(file)).map_err(|why| why.to_string())?;
-    let (mut names, mut records) = (BTreeSet::new(), Vec::new());
+    let mut names = BTreeSet::new();
+    let mut records = Vec::new();
     for Property { key: user, value, line } in &users {
         let password = providers.password(value).map_err(|why| format!("line {line}: {why}"))?;
         if user.is_empty() || password.is_empty() {
@@ -110,7 +111,8 @@ pub fn credential(text: &str, providers: &Providers) -> Result<UserScramCredenti
         }
     };
     let iterations = NonZeroU32::new(iterations).expect("it is at least 4096");
-    let (password, salted) = (known.remove("password"), known.remove("saltedpassword"));
+    let password = known.remove("password");
+    let salted = known.remove("saltedpassword");
     if let Some(name) = known.keys().next() {
         return Err(format!("{name:?} is unknown; {EXPECTED}"));
     }
@@ -194,7 +196,8 @@ mod tests {
         assert_eq!((known.mechanism, known.iterations, &*known.name), (1, 4096, "user"));
         let salted = "xKSVEDI6tPlSysH6mUQZOeeOp01r6B3fcJbodRPcYV0=";
         assert_eq!(given(&format!("saltedpassword={salted}")), known);
-        let (one, other) = (given("password=a"), credential("SCRAM-SHA-512=[name=a,password=a]"));
+        let one = given("password=a");
+        let other = credential("SCRAM-SHA-512=[name=a,password=a]");
         assert_ne!(one.stored_key, other.unwrap().stored_key);
     }
 

@@ -73,7 +73,8 @@ impl Audit {
             match checked {
                 Ok(Some(found)) => {
                     problems.extend(judge(&found, is_whole));
-                    let (last, mark) = (found.last.number, found.last.to_string());
+                    let last = found.last.number;
+                    let mark = found.last.to_string();
                     table.push([
                         json!(node),
                         json!(found.first),
@@ -163,7 +164,8 @@ fn check(files: &Files, expect: &[Mark]) -> anyhow::Result<Checked> {
         }
         let read = || format!("cannot read {}", path.display());
         let mut file = BufReader::new(File::open(path).with_context(read)?);
-        let (mut place, mut line) = (0, Vec::new());
+        let mut place = 0;
+        let mut line = Vec::new();
         while let Some(line) = next_line(&mut file, &mut line).with_context(read)? {
             place += 1;
             if let Err(wrong) = check.line(place, line) {
@@ -257,7 +259,8 @@ mod tests {
         fs::create_dir_all(&copies).unwrap();
         let mut copied = Files::new();
         for (name, path) in &files {
-            let (text, copy) = (fs::read_to_string(path).unwrap(), copies.join(name.to_string()));
+            let text = fs::read_to_string(path).unwrap();
+            let copy = copies.join(name.to_string());
             fs::write(&copy, text.replace('\n', "\r\n") + "\r\n").unwrap();
             add(&mut copied, *name, copy).unwrap();
         }

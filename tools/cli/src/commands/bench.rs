@@ -277,7 +277,8 @@ impl Shared {
                 .into_iter()
                 .map(|lanes| {
                     let rate = rate.map(|rate| rate * lanes.len() as f64 / total as f64);
-                    let (run, progress) = (&run, &progress);
+                    let run = &run;
+                    let progress = &progress;
                     scope.spawn(move || drive(lanes, Pace::new(rate), run, progress))
                 })
                 .collect();
@@ -326,7 +327,9 @@ fn watch(run: &Run, progress: &Progress, broker: Option<u32>, done: impl Fn() ->
     };
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} s  {msg}");
     bar.set_style(style.expect("the template is right"));
-    let (mut last_bytes, mut last_requests, mut last) = (0, 0, run.start.elapsed());
+    let mut last_bytes = 0;
+    let mut last_requests = 0;
+    let mut last = run.start.elapsed();
     while !done() {
         thread::sleep(SHOW_EVERY);
         if bar.is_hidden() {
@@ -342,7 +345,9 @@ fn watch(run: &Run, progress: &Progress, broker: Option<u32>, done: impl Fn() ->
             (requests - last_requests) as f64 / seconds
         ));
         bar.set_position(now.as_secs());
-        (last_bytes, last_requests, last) = (bytes, requests, now);
+        last_bytes = bytes;
+        last_requests = requests;
+        last = now;
     }
     bar.finish_and_clear();
     before

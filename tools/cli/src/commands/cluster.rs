@@ -110,7 +110,9 @@ fn registered(cluster: &mut Cluster) -> Result<Vec<Broker>, Failure> {
         cluster.refresh(Some(&[]))?; // Kafka before 2.8.
         let brokers = cluster.brokers.values().map(|broker| {
             let (host, port) = broker.address.rsplit_once(':').unwrap_or((&broker.address, ""));
-            let (host, port, rack) = (host.to_owned(), port.parse().ok(), broker.rack.clone());
+            let host = host.to_owned();
+            let port = port.parse().ok();
+            let rack = broker.rack.clone();
             Broker { id: broker.id, host, port, rack, is_fenced: false }
         });
         return Ok(brokers.collect());
@@ -204,7 +206,8 @@ fn api_versions(common: &Common, cluster: &mut Cluster, broker: Option<i32>) -> 
         ]);
     }
     if common.json {
-        let (apis, features) = (apis.to_json(), features.to_json());
+        let apis = apis.to_json();
+        let features = features.to_json();
         let address = connection.address();
         return Ok(print_json(&json!({ "broker": address, "apis": apis, "features": features }))?);
     }
@@ -325,7 +328,8 @@ fn log_dirs(
             let all = dir.topics.iter().flat_map(|topic| &topic.partitions);
             let (count, size) =
                 all.fold((0, 0), |(count, size), p| (count + 1, size + p.partition_size));
-            let (total, usable) = (bytes(dir.total_bytes), bytes(dir.usable_bytes));
+            let total = bytes(dir.total_bytes);
+            let usable = bytes(dir.usable_bytes);
             dirs.push([
                 json!(id),
                 json!(&*dir.log_dir),

@@ -488,8 +488,8 @@ mod tests {
     fn a_change_shows_the_old_value_but_no_secret() {
         let set = DescribeConfigsResourceResult::default().with_config_source(SOURCE_TOPIC);
         let set = set.with_value(Some(string("5")));
-        let (default, secret) =
-            (set.clone().with_config_source(5), set.clone().with_is_sensitive(true));
+        let default = set.clone().with_config_source(5);
+        let secret = set.clone().with_is_sensitive(true);
         for (old, new, changes, text) in [
             (Some(&set), Some("7"), true, "5 -> 7"),
             (Some(&set), Some("5"), false, "stays 5"),

@@ -60,7 +60,8 @@ pub fn environment() -> impl Iterator<Item = (String, String)> {
 
 /// Checks the configuration that will be written to `path`.
 pub fn load(plan: &Plan, path: &Path) -> Result<Config, Failure> {
-    let (name, text) = (path.display().to_string(), plan.settings.text());
+    let name = path.display().to_string();
+    let text = plan.settings.text();
     let file = File { name: &name, bytes: text.as_bytes() };
     let loaded = Config::load_with(Some(file), &[], OUTSIDE).map_err(|problems| {
         let lines: Vec<_> = problems.0.iter().map(|it| plan.settings.explain(it)).collect();
@@ -107,7 +108,8 @@ pub fn check_owner(dir: &Path) -> anyhow::Result<()> {
     let lock = dir.join(names::LOCK);
     let Some(path) = lock.ancestors().find(|path| path.exists()) else { return Ok(()) };
     if access(path, Access::WRITE_OK) == Err(Errno::ACCESS) {
-        let (owner, user) = (fs::metadata(path)?.uid(), rustix::process::getuid().as_raw());
+        let owner = fs::metadata(path)?.uid();
+        let user = rustix::process::getuid().as_raw();
         bail!(
             "{} belongs to user {owner}, and this container runs as user {user}. Run it with `--user {owner}` (`user: \"{owner}\"` \
              in Compose), or run `chown -R {user}` on the volume",

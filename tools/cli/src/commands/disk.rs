@@ -274,7 +274,8 @@ mod tests {
             Ok(())
         };
         // The steps that only run programs: no file is changed.
-        let (root, steps) = (Root("/nothing".into()), &disk::steps(&wanted)[..2]);
+        let root = Root("/nothing".into());
+        let steps = &disk::steps(&wanted)[..2];
         let run: Run<'_> = &mut |_, key| {
             assert!(screen.borrow().contains(key), "a step runs before the key is shown");
             Ok(())

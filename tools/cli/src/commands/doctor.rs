@@ -60,7 +60,8 @@ impl Doctor {
         } else {
             common.stated_bootstrap()
         };
-        let (mut bootstrap, timeout) = (bootstrap.map(str::to_owned), common.timeout);
+        let mut bootstrap = bootstrap.map(str::to_owned);
+        let timeout = common.timeout;
         let mut security = common.security()?;
         let mut as_node = common.clone();
         as_node.use_node_if_secured(file.as_deref().and_then(OwnNode::of_file));
@@ -75,7 +76,8 @@ impl Doctor {
         let facts = collect(&sources);
         let all = if self.readiness { review(&facts) } else { diagnose(&facts) };
         let count = |state| all.iter().filter(|finding| finding.state == state).count();
-        let (wrong, warnings) = (count(State::Wrong), count(State::Warning));
+        let wrong = count(State::Wrong);
+        let warnings = count(State::Warning);
         if common.json {
             finding::print(&all, true)?;
         } else if self.readiness {

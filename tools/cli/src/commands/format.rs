@@ -186,7 +186,8 @@ impl Format {
         let owners: Vec<_> =
             dirs.iter().map(|dir| NewOwner::of(dir).filter(|_| !self.is_node)).collect();
         for file in files.iter().filter(|file| fresh[file.dir]) {
-            let (dir, owner) = (&dirs[file.dir], owners[file.dir].as_ref());
+            let dir = &dirs[file.dir];
+            let owner = owners[file.dir].as_ref();
             let path = dir.join(&file.path);
             let give = |written: &Path| owner.into_iter().for_each(|it| it.give(dir, written));
             write_durably(&path, &file.bytes, give).with_context(|| path.display().to_string())?;

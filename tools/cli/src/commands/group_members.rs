@@ -79,7 +79,8 @@ fn classic_group(cluster: &mut Cluster, node: i32, group: &str) -> Result<Option
         host: member.client_host.to_string(),
         partitions: each_partition(assigned(&member.member_assignment).unwrap_or_default()),
     });
-    let (state, assignor) = (found.group_state.to_string(), found.protocol_data.to_string());
+    let state = found.group_state.to_string();
+    let assignor = found.protocol_data.to_string();
     Ok(Some(Group { state, assignor, members: members.collect(), is_share: false }))
 }
 
@@ -101,7 +102,8 @@ fn consumer_group(cluster: &mut Cluster, node: i32, group: &str) -> Result<Optio
             partitions: each_partition(topics.map(|it| (it.topic_name.to_string(), it.partitions))),
         }
     });
-    let (state, assignor) = (found.group_state.to_string(), found.assignor_name.to_string());
+    let state = found.group_state.to_string();
+    let assignor = found.assignor_name.to_string();
     Ok(Some(Group { state, assignor, members: members.collect(), is_share: false }))
 }
 
@@ -132,7 +134,8 @@ fn streams_group(cluster: &mut Cluster, node: i32, group: &str) -> Result<Option
         });
         let mut partitions = each_partition(topics);
         partitions.retain(|(topic, index)| counts.get(topic).is_some_and(|count| index < count));
-        let (id, instance) = (member.member_id, member.instance_id);
+        let id = member.member_id;
+        let instance = member.instance_id;
         Member { id, instance, client: member.client_id, host: member.client_host, partitions }
     };
     let members = found.members.into_iter().map(member).collect();
@@ -158,7 +161,8 @@ fn share_group(cluster: &mut Cluster, node: i32, group: &str) -> Result<Option<G
             partitions: each_partition(topics.map(|it| (it.topic_name.to_string(), it.partitions))),
         }
     });
-    let (state, assignor) = (found.group_state.to_string(), found.assignor_name.to_string());
+    let state = found.group_state.to_string();
+    let assignor = found.assignor_name.to_string();
     Ok(Some(Group { state, assignor, members: members.collect(), is_share: true }))
 }
 

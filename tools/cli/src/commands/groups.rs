@@ -174,7 +174,8 @@ impl Groups {
 fn list(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.refresh(Some(&[]))?;
     let brokers: Vec<i32> = cluster.brokers.keys().copied().collect();
-    let (mut groups, mut failures) = (BTreeMap::new(), Vec::new());
+    let mut groups = BTreeMap::new();
+    let mut failures = Vec::new();
     for broker in brokers {
         let listed = cluster.call(broker, |_| ListGroupsRequest::default()).and_then(|response| {
             let found = response.groups.into_iter();
@@ -188,7 +189,8 @@ fn list(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
     }
     let mut table = Table::new(&["group", "state", "type", "protocol_type", "coordinator"]);
     for (name, (group, broker)) in groups {
-        let (state, kind) = (json!(&*group.group_state), json!(&*group.group_type));
+        let state = json!(&*group.group_state);
+        let kind = json!(&*group.group_type);
         table.push([json!(name), state, kind, json!(&*group.protocol_type), json!(broker)]);
     }
     table.print(common.json)?;
@@ -286,7 +288,8 @@ fn ends(
     for (topic, index) in partitions {
         by_topic.entry(topic).or_default().push(*index);
     }
-    let (mut ends, mut known) = (BTreeMap::new(), KnownOffsets::default());
+    let mut ends = BTreeMap::new();
+    let mut known = KnownOffsets::default();
     for (topic, indices) in by_topic {
         match known.ask(cluster, topic, &indices, -1) {
             Ok(found) => {

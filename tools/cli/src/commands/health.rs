@@ -68,8 +68,9 @@ type Ask = fn(&mut Cluster) -> Result<ClusterFacts, Failure>;
 impl CanStop {
     /// Does it.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
-        let (mut common, mut ids, mut ask) =
-            (common.clone(), self.id.clone(), doctor::ask_availability as Ask);
+        let mut common = common.clone();
+        let mut ids = self.id.clone();
+        let mut ask = doctor::ask_availability as Ask;
         if let Some(file) = &self.config {
             let config = load(file)?;
             ids.push(config.settings.node_id);
@@ -148,7 +149,8 @@ impl Wait {
         verdict: &str,
         judge: impl Fn(&ClusterFacts) -> Result<Vec<Finding>, Failure>,
     ) -> anyhow::Result<()> {
-        let (began, mut told) = (Instant::now(), String::new());
+        let began = Instant::now();
+        let mut told = String::new();
         loop {
             // New connections show which brokers answer now.
             let facts = common.connect().and_then(|mut it| ask(&mut it));

@@ -71,8 +71,8 @@ fn create(path: &Path, keys: &Keys) -> io::Result<File> {
 /// Replaces the file in one step, so that a crash loses no key. Its owner and its mode stay.
 fn replace(path: &Path, keys: &Keys) -> io::Result<()> {
     let path = fs::canonicalize(path)?;
-    let (old, new) =
-        (fs::metadata(&path)?, path.with_added_extension(std::process::id().to_string()));
+    let old = fs::metadata(&path)?;
+    let new = path.with_added_extension(std::process::id().to_string());
     let file = create(&new, keys)?;
     let replaced = fchown(&file, Some(old.uid()), Some(old.gid()))
         .and_then(|()| file.set_permissions(old.permissions()))

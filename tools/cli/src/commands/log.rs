@@ -60,7 +60,8 @@ impl Log {
         let store = settings.transpose()?.map(|it| (ObjectStore::new(&it.location), it.keyring));
         let mut report = Report::new(&mut out, options).with_store(store.as_ref());
         dump.paths.iter().try_for_each(|path| report.path(path))?;
-        let (damaged, unread) = (report.damaged(), report.unread());
+        let damaged = report.damaged();
+        let unread = report.unread();
         out.flush()?;
         match damaged {
             0 if unread > 0 => {

@@ -130,7 +130,8 @@ impl Metadata {
             Self::Backup { file } => {
                 let backup = backup::download(common)?;
                 write(&file, &backup)?;
-                let (id, path) = (backup.metadata.id(), file.display().to_string());
+                let id = backup.metadata.id();
+                let path = file.display().to_string();
                 let line = format!(
                     "Saved the metadata of cluster {} up to offset {} to {path}.",
                     backup.cluster_id, id.end

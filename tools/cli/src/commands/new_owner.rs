@@ -42,7 +42,8 @@ impl NewOwner {
         let below = path.ancestors().take_while(|it| *it != dir);
         let mut all = below.chain(self.dirs.iter().map(PathBuf::as_path));
         if let Err(why) = all.try_for_each(|it| lchown(it, Some(self.user), Some(self.group))) {
-            let (dir, user) = (dir.display(), self.user);
+            let dir = dir.display();
+            let user = self.user;
             eprintln!(
                 "flowstone: cannot give {dir} to user {user}: {why}. The node's user must own it"
             );

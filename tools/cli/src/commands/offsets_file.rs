@@ -37,8 +37,9 @@ fn row(line: &str) -> Option<(Option<String>, String, i32, i64)> {
         let quoted = field.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
         quoted.map_or_else(|| field.to_owned(), |it| it.replace("\"\"", "\""))
     });
-    let (offset, index, topic) =
-        (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?, fields.next()?);
+    let offset = fields.next()?.parse().ok()?;
+    let index = fields.next()?.parse().ok()?;
+    let topic = fields.next()?;
     Some((fields.next(), topic, index, offset))
 }
 

@@ -161,7 +161,8 @@ impl Produce {
     }
 
     fn send_lines(&self, sending: &mut Sending, encoding: Option<&Encoding>) -> anyhow::Result<()> {
-        let (input, mut number) = (Input::read(|| io::stdin().lock()), 0_u64);
+        let input = Input::read(|| io::stdin().lock());
+        let mut number = 0_u64;
         let mut warned = BTreeSet::new();
         let mut batch_bytes = self.batch_bytes.map(|bytes| bytes as usize);
         loop {

@@ -179,7 +179,8 @@ fn set(common: &Common, name: &str, dry_run: bool) -> anyhow::Result<()> {
             path.replace('\\', "\\\\").replace('\n', "\\n")
         ));
     }
-    let (path, directory) = (file(name)?, directory()?);
+    let path = file(name)?;
+    let directory = directory()?;
     if dry_run {
         return Ok(());
     }

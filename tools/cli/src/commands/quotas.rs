@@ -117,12 +117,14 @@ impl Quotas {
     pub fn run(self, common: &Common) -> anyhow::Result<()> {
         match self {
             Self::List(who) => {
-                let (wanted, mut all) = (who.entity(), describe(&mut common.connect()?)?);
+                let wanted = who.entity();
+                let mut all = describe(&mut common.connect()?)?;
                 all.retain(|it, _| wanted.iter().all(|(kind, name)| it.get(kind) == Some(name)));
                 Ok(table(&all).print(common.json)?)
             }
             Self::Set { who, quotas, dry_run } => {
-                let (entity, values) = (who.required()?, quotas.into_iter().collect());
+                let entity = who.required()?;
+                let values = quotas.into_iter().collect();
                 alter(&mut common.connect()?, &entity, &values, Operation::Set, dry_run)?;
                 report(common, dry_run, &table(&[(entity, values)].into()), ("Quotas", "set"))
             }

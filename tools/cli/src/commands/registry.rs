@@ -48,8 +48,9 @@ impl Registry {
             Err(failure) if failure.is(ErrorCode::UnknownTopicOrPartition) => None,
             other => Some(other?),
         };
-        let (mut findings, mut table, mut configs) =
-            (Vec::new(), Table::default(), TopicConfigs::default());
+        let mut findings = Vec::new();
+        let mut table = Table::default();
+        let mut configs = TopicConfigs::default();
         if let Some(topic) = &topic {
             configs = block_on(cluster.topic_config(TOPIC))?;
             table = replay(&mut cluster, common.timeout)?;
@@ -84,7 +85,8 @@ impl Registry {
             )
         };
         if common.json {
-            let (counts, checks) = (table.counts(), finding::table(&findings).to_json());
+            let counts = table.counts();
+            let checks = finding::table(&findings).to_json();
             print_json(&json!({
                 "exists": topic.is_some(), "owner": is_owner, "checks": checks, "next": next,
                 "subjects": counts.subjects, "versions": counts.versions, "schemas": counts.schemas,
@@ -125,7 +127,8 @@ fn config<'a>(configs: &'a TopicConfigs, key: &str) -> &'a str {
 }
 
 fn of_topic(topic: &Topic, configs: &TopicConfigs, brokers: usize) -> Vec<Finding> {
-    let (partitions, replicas) = (topic.partitions.len(), topic.partitions[0].replicas.len());
+    let partitions = topic.partitions.len();
+    let replicas = topic.partitions[0].replicas.len();
     let mut findings = Vec::new();
     if partitions != 1 {
         let advice = "Only the first was read. Copy its records to a new topic of this name with one partition.";
@@ -243,8 +246,10 @@ fn of_brokers(cluster: &mut Cluster, topic: Option<&Topic>, table_bytes: usize) 
     let running: Vec<i32> = cluster.brokers.keys().copied().collect();
     let nodes = crate::doctor::ask_nodes(cluster, &running);
     let replicas = topic.iter().flat_map(|it| &it.partitions).flat_map(|it| &it.replicas);
-    let (mut findings, mut old, mut listening, mut full) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut findings = Vec::new();
+    let mut old = Vec::new();
+    let mut listening = Vec::new();
+    let mut full = Vec::new();
     for id in running.iter().chain(replicas).copied().collect::<BTreeSet<i32>>() {
         let keys = [LISTENER, MEMORY].map(str::to_owned);
         let configs =

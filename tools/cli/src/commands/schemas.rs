@@ -359,7 +359,8 @@ impl Candidate {
     }
 
     fn register(&self, common: &Common, subjects: &Subjects) -> anyhow::Result<()> {
-        let (subject, body) = (&self.subject, self.body(subjects)?);
+        let subject = &self.subject;
+        let body = self.body(subjects)?;
         let known = self.look_up(subjects, &body)?;
         let is_new = known.is_none();
         let (number, id) = if let Some(version) = known {
@@ -383,7 +384,9 @@ impl Candidate {
     }
 
     fn check(&self, common: &Common, subjects: &Subjects) -> anyhow::Result<()> {
-        let (subject, file, body) = (&self.subject, self.file.display(), self.body(subjects)?);
+        let subject = &self.subject;
+        let file = self.file.display();
+        let body = self.body(subjects)?;
         let compare = || {
             let path = format!("/compatibility{}/versions", subject_path(subject));
             match self.post(subjects, &path, &body) {
@@ -478,7 +481,8 @@ impl Scope {
         value: Option<String>,
         query: &str,
     ) -> anyhow::Result<()> {
-        let (subject, name) = (self.subject.as_deref(), setting.name());
+        let subject = self.subject.as_deref();
+        let name = setting.name();
         let path = setting.path(subject) + query;
         if let Some(value) = value {
             subjects.call(subject, ("PUT", &path), Some(&json!({ name: value.to_uppercase() })))?;

@@ -16,7 +16,8 @@ pub type Offsets = BTreeMap<String, BTreeMap<i32, i64>>;
 /// The start offsets, and the number of records from there on that are not done.
 pub fn offsets_and_lags(cluster: &mut Cluster, group: &str) -> Result<(Offsets, Offsets), Failure> {
     let node = cluster.coordinator(group)?;
-    let (mut offsets, mut lags) = (Offsets::new(), Offsets::new());
+    let mut offsets = Offsets::new();
+    let mut lags = Offsets::new();
     for ((topic, index), (start, lag)) in block_on(cluster.share_offsets(node, group))? {
         for (all, number) in [(&mut offsets, start), (&mut lags, lag)] {
             if number >= 0 {

@@ -121,7 +121,8 @@ impl Size {
         }
         let s = if nodes == 1 { "" } else { "s" };
         let Self { cores, disks, network_gbit, replicas, readers, partitions, .. } = self;
-        let (write, hours) = (bytes_text(workload.write_rate), workload.retention / 3600.0);
+        let write = bytes_text(workload.write_rate);
+        let hours = workload.retention / 3600.0;
         say(format!(
             "{nodes} node{s} with {cores} cores and {disks} disks, and {network_gbit} Gbit/s"
         ))?;

@@ -129,7 +129,8 @@ fn create(
         }
     })?;
     check(|| "a new token".to_owned(), token.error_code, None)?;
-    let (id, hmac) = (&*token.token_id, BASE64_STANDARD.encode(&token.hmac));
+    let id = &*token.token_id;
+    let hmac = BASE64_STANDARD.encode(&token.hmac);
     let expires = time_text(token.expiry_timestamp_ms).unwrap_or_default();
     let answer = json!({ "id": id, "hmac": hmac, "expires": expires });
     Ok(done(

@@ -342,8 +342,10 @@ fn describe(common: &Common, cluster: &mut Cluster, names: &[String]) -> anyhow:
         if names.is_empty() { !topic.internal } else { names.contains(&topic.name) }
     };
     let topics: Vec<Topic> = cluster.topics().values().filter(wanted).cloned().collect();
-    let (mut all, mut offsets) = (Vec::new(), KnownOffsets::default());
-    let (brokers, mut all_tiered) = (cluster.brokers.keys().copied().collect::<Vec<_>>(), None);
+    let mut all = Vec::new();
+    let mut offsets = KnownOffsets::default();
+    let brokers = cluster.brokers.keys().copied().collect::<Vec<_>>();
+    let mut all_tiered = None;
     for (at, topic) in topics.iter().enumerate() {
         let indices = topic.indices();
         let starts = offsets.ask(cluster, &topic.name, &indices, -2)?;

@@ -140,7 +140,8 @@ fn list(
 ) -> Result<(Vec<Listed>, Vec<Failure>), Failure> {
     cluster.refresh(Some(&[]))?;
     let brokers: Vec<i32> = cluster.brokers.keys().copied().collect();
-    let (mut all, mut failures) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut failures = Vec::new();
     for coordinator in brokers {
         let listed = until(cluster.timeout, || {
             let response = cluster.call(coordinator, |_| request.clone())?;
@@ -178,7 +179,8 @@ fn coordinator(cluster: &mut Cluster, id: &str) -> Result<i32, Failure> {
 
 fn describe(cluster: &mut Cluster, id: &str) -> Result<TransactionState, Failure> {
     until(cluster.timeout, || {
-        let (node, ids) = (coordinator(cluster, id)?, vec![TransactionalId(string(id))]);
+        let node = coordinator(cluster, id)?;
+        let ids = vec![TransactionalId(string(id))];
         let request = DescribeTransactionsRequest::default().with_transactional_ids(ids);
         let response = cluster.call(node, |_| request)?;
         let found = response.transaction_states.into_iter().next().unwrap_or_default();
@@ -246,7 +248,8 @@ fn open_transactions(cluster: &mut Cluster, topics: &[Topic]) -> (Vec<Open>, Vec
             of_leader.entry(&topic.name).or_default().push(partition.index);
         }
     }
-    let (mut open, mut failures) = (Vec::new(), Vec::new());
+    let mut open = Vec::new();
+    let mut failures = Vec::new();
     for (leader, topics) in by_leader {
         let topic = |(name, indexes)| {
             TopicRequest::default().with_name(topic_name(name)).with_partition_indexes(indexes)
@@ -256,7 +259,8 @@ fn open_transactions(cluster: &mut Cluster, topics: &[Topic]) -> (Vec<Open>, Vec
         let response = cluster.call(leader, |_| request).map_err(|failure| failures.push(failure));
         for topic in response.into_iter().flat_map(|response| response.topics) {
             for partition in topic.partitions {
-                let (name, index) = (topic.name.as_str(), partition.partition_index);
+                let name = topic.name.as_str();
+                let index = partition.partition_index;
                 let what = || format!("producers of {name}-{index}");
                 failures.extend(check(what, partition.error_code, None).err());
                 let producers = partition.active_producers.into_iter();

@@ -60,8 +60,8 @@ impl Undelete {
         };
         let deleted = self.choose(name, &answers)?;
         ask_controller(cluster, deleted, &answers, self.dry_run)?;
-        let (partitions, bytes) =
-            (deleted.partitions, answers.sizes(deleted).values().sum::<i64>());
+        let partitions = deleted.partitions;
+        let bytes = answers.sizes(deleted).values().sum::<i64>();
         let answer = json!({
             "topic": name,
             "id": deleted.topic_id.to_string(),

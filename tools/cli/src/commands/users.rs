@@ -116,7 +116,8 @@ impl Set {
             let iterations = iterations.clamp(ITERATIONS, ITERATIONS_MAX);
             let mechanism = numbered(number).context("the user has an unknown SCRAM mechanism")?;
             if !self.dry_run {
-                let (salt, rounds) = (nonce(), NonZeroU32::new(iterations).expect("it is clamped"));
+                let salt = nonce();
+                let rounds = NonZeroU32::new(iterations).expect("it is clamped");
                 let upsertion = ScramCredentialUpsertion::default()
                     .with_name(string(&self.user))
                     .with_mechanism(number)

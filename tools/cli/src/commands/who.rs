@@ -66,7 +66,8 @@ pub fn absent(cluster: &Cluster, topic: &Topic) -> impl Iterator<Item = i32> {
 
 /// The users on all brokers, the latest first, and why a broker's users are missing.
 pub fn users(cluster: &mut Cluster, topic: &Topic, json: bool) -> (Table, Option<anyhow::Error>) {
-    let (mut all, mut missing) = (BTreeMap::new(), None);
+    let mut all = BTreeMap::new();
+    let mut missing = None;
     for broker in cluster.brokers.keys().copied().collect::<Vec<_>>() {
         let topics = ask(cluster, broker, Some(topic.id));
         let topics = topics.map_err(|error| missing = Some(error)).unwrap_or_default();
@@ -121,7 +122,8 @@ pub fn unused(cluster: &mut Cluster, time: Duration) -> anyhow::Result<BTreeSet<
     if let Some(id) = cluster.topics().values().find_map(|topic| absent(cluster, topic).next()) {
         bail!("broker {id} does not run, so the users of its topics are not known");
     }
-    let (mut used, mut watched) = (BTreeSet::new(), BTreeSet::new());
+    let mut used = BTreeSet::new();
+    let mut watched = BTreeSet::new();
     for broker in cluster.brokers.keys().copied().collect::<Vec<_>>() {
         for TopicUsage { topic_id, since_ms, users, .. } in ask(cluster, broker, None)? {
             used.extend(

@@ -50,7 +50,8 @@ impl History {
         is_wanted: impl Fn(&str) -> bool,
     ) -> BTreeMap<Place, i64> {
         let ends = survey::offsets(cluster, serving, &is_wanted, survey::END);
-        let (now, mut tracks) = (now_ms(), self.0.lock().expect("no panic"));
+        let now = now_ms();
+        let mut tracks = self.0.lock().expect("no panic");
         for topic in cluster.topics().values().filter(|topic| is_wanted(&topic.name)) {
             let own = ends.range((topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX));
             tracks
@@ -109,7 +110,9 @@ impl Track {
                 let rate =
                     (end - track.end).max(0) as f32 * 1000.0 / (now - track.sampled_ms) as f32;
                 push(&mut track.rates, (now, rate), PARTITION_POINTS_MAX);
-                (track.sampled_ms, track.end, sum) = (now, end, sum + rate);
+                track.sampled_ms = now;
+                track.end = end;
+                sum += rate;
             }
         }
         if std::mem::replace(&mut self.sampled_ms, now) > 0 {

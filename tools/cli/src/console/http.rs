@@ -72,7 +72,8 @@ pub fn exchange(
     } else {
         ""
     };
-    let (length, body) = (body.len(), if is_head { "" } else { &body });
+    let length = body.len();
+    let body = if is_head { "" } else { &body };
     let text = format!(
         "HTTP/1.1 {status}\r\nContent-Type: {kind}; charset=utf-8\r\nContent-Length: {length}\r\n{asks}{HEADERS}\r\n{body}"
     );

@@ -46,13 +46,14 @@ impl Brokers {
             silent: BTreeMap::new(),
         };
         avoid(BTreeMap::new());
-        let (known, bootstrap) =
-            (self.0.lock().expect("no panic").clone(), addresses(common.bootstrap())?);
+        let known = self.0.lock().expect("no panic").clone();
+        let bootstrap = addresses(common.bootstrap())?;
         let long = common.timeout.min(ANSWER_TIME_MAX);
         probes.add(if known.is_empty() { &bootstrap } else { &known })?;
         if probes.answering.is_empty() {
             // The network may be slow, or the brokers may have new addresses.
-            (probes.timeout, probes.silent) = (long, BTreeMap::new());
+            probes.timeout = long;
+            probes.silent = BTreeMap::new();
             probes.add(&[known, bootstrap].concat())?;
         }
         if probes.answering.is_empty() {
@@ -66,7 +67,8 @@ impl Brokers {
             cluster.refresh(None)?;
             Ok(cluster)
         };
-        let (mut cluster, all_answered) = (client(&probes)?, probes.silent.is_empty());
+        let mut cluster = client(&probes)?;
+        let all_answered = probes.silent.is_empty();
         let all: Vec<String> = cluster.brokers.values().map(|it| it.address.clone()).collect();
         probes.add(&all)?;
         if all_answered && !probes.silent.is_empty() {
@@ -87,7 +89,8 @@ impl Probes {
         let is_new = |it: &&String| !self.answering.contains(it) && !self.silent.contains_key(*it);
         let new: Vec<&String> = addresses.iter().filter(is_new).collect();
         let attempts = new.iter().map(|address| self.network.connect(address, self.timeout));
-        let (results, mut refusal) = (block_on(join_all(attempts, PROBES_MAX)), None);
+        let results = block_on(join_all(attempts, PROBES_MAX));
+        let mut refusal = None;
         for (address, result) in new.into_iter().zip(results) {
             match result {
                 Ok(_) => self.answering.push(address.clone()),

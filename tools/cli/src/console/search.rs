@@ -66,7 +66,8 @@ impl<T> Search<T> {
                 Partition { position: offset.max(start), end, time_ms: i64::MIN, left_out: None },
             ))
         });
-        let (partitions, has_rest) = (partitions.collect(), waiting.next().is_some());
+        let partitions = partitions.collect();
+        let has_rest = waiting.next().is_some();
         Some(Self { partitions, rest, has_rest, matches: BTreeMap::new(), records: 0, bytes: 0 })
     }
 
@@ -107,7 +108,8 @@ impl<T> Search<T> {
             }
         }
         let partition = self.partitions.get_mut(&index).expect("it was fetched");
-        (partition.position, partition.time_ms) = (next, time_ms);
+        partition.position = next;
+        partition.time_ms = time_ms;
     }
 
     /// The matches of this page.
@@ -156,7 +158,8 @@ mod tests {
     fn the_pages_have_each_match_once() {
         for (partitions, end, fetches) in [(4, 300, 1), (4, 300, 100), (1_010, 1, 50)] {
             let ranges = (0..partitions).map(|index| (index, (0, end))).collect();
-            let (mut cursor, mut found) = (Some(String::new()), Vec::<(i32, i64)>::new());
+            let mut cursor = Some(String::new());
+            let mut found = Vec::<(i32, i64)>::new();
             while let Some(text) = cursor {
                 let mut search = Search::new(&ranges, &text).unwrap();
                 for _ in 0..fetches {

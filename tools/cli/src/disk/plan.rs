@@ -154,7 +154,8 @@ pub fn parse_name(text: &str) -> Result<String, String> {
 /// The steps, in order.
 pub fn steps(wanted: &Wanted) -> Vec<Step> {
     let Wanted { device, bytes, name, uuid, by_tpm, has_selinux, cpus } = wanted;
-    let (opened, folder) = (opened(name), folder(name));
+    let opened = opened(name);
+    let folder = folder(name);
     // A partition may end between two blocks of 4096 bytes.
     let sector = if bytes % SECTOR_BYTES == 0 { "4096" } else { "512" };
     // The recovery key is random, so a slow derivation of the key adds nothing. PBKDF2 is allowed under FIPS.

@@ -26,7 +26,8 @@ pub fn prepared(root: &Root) -> Result<Vec<Prepared>, String> {
     if !root.at(CRYPTTAB).exists() {
         return Ok(Vec::new());
     }
-    let (crypttab, fstab) = (root.text(CRYPTTAB)?, root.text(FSTAB)?);
+    let crypttab = root.text(CRYPTTAB)?;
+    let fstab = root.text(FSTAB)?;
     let disk = |line: &str| {
         let words: Vec<_> = line.split_whitespace().collect();
         let [name, device, _, options] = words[..] else { return None };
@@ -115,7 +116,9 @@ mod tests {
         fs::create_dir_all(root.at("/etc")).unwrap();
         assert!(prepared(&root).unwrap().is_empty());
         fs::write(root.at(CRYPTTAB), "root UUID=1 none luks,tpm2-device=auto\n").unwrap();
-        let (device, name, uuid) = ("/dev/sdb".to_owned(), "disk1".to_owned(), "2".to_owned());
+        let device = "/dev/sdb".to_owned();
+        let name = "disk1".to_owned();
+        let uuid = "2".to_owned();
         let wanted = Wanted {
             device,
             bytes: 1 << 40,

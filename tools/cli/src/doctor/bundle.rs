@@ -103,7 +103,8 @@ fn describe(cluster: &ClusterFacts) -> Value {
     let mut topics = Table::new(&["topic", "partition", "leader", "replicas", "isr"]);
     for topic in &cluster.topics {
         for it in &topic.partitions {
-            let (replicas, isr) = (json!(it.replicas), json!(it.isr));
+            let replicas = json!(it.replicas);
+            let isr = json!(it.isr);
             topics.push([json!(topic.name), json!(it.index), json!(it.leader), replicas, isr]);
         }
     }

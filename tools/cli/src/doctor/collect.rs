@@ -446,7 +446,8 @@ mod tests {
     #[test]
     fn systemd_says_how_a_service_stands() {
         let text = "LoadState=loaded\nActiveState=failed\nUnitFileState=enabled\nNRestarts=7\n";
-        let (state, at_boot) = ("failed".to_owned(), "enabled".to_owned());
+        let state = "failed".to_owned();
+        let at_boot = "enabled".to_owned();
         assert_eq!(parse_service(text), Some(Service { state, at_boot, restarts: 7 }));
         assert_eq!(parse_service(&text.replace("loaded", "not-found")), None);
         assert_eq!(parse_service(""), None);

@@ -108,7 +108,8 @@ fn in_force(facts: &Facts, file: &NodeFile) -> Option<Finding> {
     }
     let differs = |(key, value): (&String, &Option<String>)| {
         let running = broker.settings.get(key).filter(|running| !running.is_dynamic())?;
-        let (value, running) = (value.as_ref()?, running.value.as_ref()?);
+        let value = value.as_ref()?;
+        let running = running.value.as_ref()?;
         (value != running).then(|| format!("{key}: {value} in the file, {running} in the node"))
     };
     let deleted = |(key, running): (&String, &Setting)| {

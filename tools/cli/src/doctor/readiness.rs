@@ -154,7 +154,8 @@ fn retention(cluster: &ClusterFacts, node: Option<&NodeFile>) -> Finding {
             kept.filter_map(|topic| bytes_kept(topic, broker.id)).fold(0, u64::saturating_add);
         let Room { least, most } = room::of_broker(cluster, broker.id, node);
         let found = |room: u64| {
-            let (kept, room) = (kept >> 30, room >> 30);
+            let kept = kept >> 30;
+            let room = room >> 30;
             format!("broker {}: {kept} GiB may be kept on {room} GiB of disk", broker.id)
         };
         if most > 0 && kept > most {

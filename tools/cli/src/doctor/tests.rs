@@ -82,7 +82,8 @@ fn failed_renewal() -> Vec<Certificate> {
 /// What the metrics of a node say of a certificate with so many seconds left.
 fn certificate(seconds_left: i64) -> Vec<Certificate> {
     const NOW: i64 = 1_800_000_000;
-    let (name, end) = ("flowstone_certificate_ends_timestamp_seconds", NOW + seconds_left);
+    let name = "flowstone_certificate_ends_timestamp_seconds";
+    let end = NOW + seconds_left;
     certificates::parse(&format!("# TYPE {name} gauge\n{name}{{listener=\"SSL\"}} {end}\n"), NOW)
 }
 
@@ -287,7 +288,8 @@ fn each_wrong_node_and_cluster_is_found_and_named() {
         (
             |it| {
                 let group = &mut cluster(it).groups[0];
-                (group.members, group.lag) = (Some(0), 20_000);
+                group.members = Some(0);
+                group.lag = 20_000;
             },
             "consumer groups",
             Warning,
@@ -349,7 +351,8 @@ fn a_silent_node_gets_the_advice_that_fits() {
 fn a_node_that_cannot_be_asked_is_not_wrong() {
     let found = |instead| {
         let mut facts = healthy();
-        (facts.cluster, facts.instead) = (Err("no broker".to_owned()), Some(instead));
+        facts.cluster = Err("no broker".to_owned());
+        facts.instead = Some(instead);
         let reviewed = problems(review(&facts)).into_iter().filter(|it| it.state == Wrong).count();
         let found = problems(diagnose(&facts));
         assert_eq!(facts.has_answer(), found.is_empty());
@@ -585,7 +588,8 @@ fn directories_on_one_file_system_count_once() {
     let state = |second_device, free_elsewhere| {
         let mut facts = healthy();
         set_topic(&mut facts, "retention.bytes", "858993459200");
-        let (path, first) = ("/second".to_owned(), file(&mut facts).dirs[0].clone());
+        let path = "/second".to_owned();
+        let first = file(&mut facts).dirs[0].clone();
         let second = LogDir { path: path.clone(), device: Some(second_device), ..first };
         file(&mut facts).dirs.push(second);
         for broker in 1..=3 {
@@ -640,7 +644,8 @@ fn a_voter_can_stop_while_the_others_are_a_majority() {
 #[test]
 fn symptoms_displaced_leaders_and_missing_permissions_are_named() {
     fn restarts(age_seconds: i32) -> Symptom {
-        let (subject, text) = ("broker 3".to_owned(), "restarted\n".to_owned());
+        let subject = "broker 3".to_owned();
+        let text = "restarted\n".to_owned();
         Symptom { kind: 0, subject, text, age_seconds, ..Symptom::default() }
     }
     let cases: &[Case] = &[
@@ -676,8 +681,10 @@ fn an_outage_is_unavoidable_only_if_all_other_replicas_and_voters_are_there() {
     };
     let facts = &mut healthy();
     let [alone, pair] = &mut cluster(facts).topics[0].partitions[..] else { panic!("two") };
-    (alone.replicas, alone.isr, pair.replicas, pair.isr) =
-        (vec![1], vec![1], vec![1, 2], vec![1, 2]);
+    alone.replicas = vec![1];
+    alone.isr = vec![1];
+    pair.replicas = vec![1, 2];
+    pair.isr = vec![1, 2];
     assert_eq!(failed(facts, 1, false), ["leaders", "writable"]);
     assert!(failed(facts, 1, true).is_empty());
     cluster(facts).topics[0].partitions[1].isr = vec![1];
@@ -701,7 +708,8 @@ fn break_replica_outside_isr(facts: &mut Facts) {
 }
 
 fn damage_segment(facts: &mut Facts) {
-    let (subject, text) = ("orders-1 on broker 2".into(), "offset 4 cannot be read".into());
+    let subject = "orders-1 on broker 2".into();
+    let text = "offset 4 cannot be read".into();
     cluster(facts).symptoms.push(Symptom { kind: 9, subject, text, ..Symptom::default() });
 }
 
@@ -747,8 +755,9 @@ fn no_follower_of_a_leader_with_old_metadata_can_stop() {
     let cluster = cluster(facts);
     cluster.brokers.push(broker(4));
     for partition in &mut cluster.topics[0].partitions {
-        (partition.leader, partition.replicas, partition.isr) =
-            (2, vec![2, 1, 3, 4], vec![2, 1, 3, 4]);
+        partition.leader = 2;
+        partition.replicas = vec![2, 1, 3, 4];
+        partition.isr = vec![2, 1, 3, 4];
     }
     let failed = |cluster: &ClusterFacts, node| {
         let findings = problems(can_stop(cluster, &[node], false).unwrap());
@@ -788,7 +797,8 @@ fn drains_cordons_and_mixed_versions_are_shown_and_fail_no_gate() {
         change(nodes.get_mut(&id).unwrap());
     }
     fn downgrade(node: &mut Node) {
-        (node.software, node.supports_drain) = ("0.1.0".to_owned(), false);
+        node.software = "0.1.0".to_owned();
+        node.supports_drain = false;
     }
     let cases: &[Case] = &[
         (

@@ -61,7 +61,8 @@ impl Plan {
         let mut plan = Self::default();
         let mut credentials: BTreeMap<String, BTreeMap<String, (usize, String)>> = BTreeMap::new();
         for property in properties.map_err(|error| error.to_string())? {
-            let (key, line) = (property.key.trim(), property.line);
+            let key = property.key.trim();
+            let line = property.line;
             let value = property.value.trim().to_owned();
             if key == PLAINTEXT {
                 plan.allows_plaintext = choose(&value, ["allowed", "refused"])
@@ -134,7 +135,8 @@ impl Credential {
 impl Ask {
     fn new(text: &str, is_allowed: bool) -> Option<Self> {
         let mut words = text.split_whitespace();
-        let (operation, resource) = (words.next()?, words.next()?);
+        let operation = words.next()?;
+        let resource = words.next()?;
         let name = words.next().unwrap_or_default().to_owned();
         // `DESCRIBE_CONFIGS` and `DescribeConfigs` are the same.
         let is = |known: String, word: &str| known.eq_ignore_ascii_case(&word.replace('_', ""));

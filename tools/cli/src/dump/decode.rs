@@ -251,7 +251,9 @@ mod tests {
             let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
             (0..hex.len()).step_by(2).map(byte).collect::<Bytes>()
         });
-        let (value, key, headers) = (words.next(), words.next(), Headers::default());
+        let value = words.next();
+        let key = words.next();
+        let headers = Headers::default();
         let record = Record { offset: Offset::ZERO, timestamp: Timestamp(0), key, value, headers };
         Decoder::of_directory(directory).data(&record).unwrap()
     }

@@ -38,7 +38,8 @@ pub(super) fn pieces(dir: &Path) -> io::Result<Pieces> {
         }
         for (frame_at, frame) in read(&file)?.frames {
             for entry in frame.entries.into_iter().filter(|entry| entry.is_whole) {
-                let (at, len) = (frame_at + entry.bytes.start as u64, entry.bytes.len());
+                let at = frame_at + entry.bytes.start as u64;
+                let len = entry.bytes.len();
                 let end = entry.position + len as u64;
                 let piece = Piece { position: entry.position, file: file.clone(), at, len };
                 pieces.insert((entry.topic_id, entry.index, entry.segment, end), piece);
@@ -67,7 +68,8 @@ pub(super) fn behind(
 
 /// The frames of one file, as a start after a crash would take them.
 fn read(path: &Path) -> io::Result<Contents> {
-    let (file, mut walk) = (File::open(path)?, Walk::default());
+    let file = File::open(path)?;
+    let mut walk = Walk::default();
     loop {
         match walk.found(frame(&file, walk.at())?) {
             Next::Read => {}
@@ -113,8 +115,8 @@ impl Report<'_> {
         for (at, entry) in
             frames.iter().flat_map(|(at, frame)| frame.entries.iter().map(move |e| (at, e)))
         {
-            let (segment, bytes) =
-                (names::partition_dir(&entry.topic, entry.index), entry.bytes.len());
+            let segment = names::partition_dir(&entry.topic, entry.index);
+            let bytes = entry.bytes.len();
             let end = entry.end.map(|end| end.0);
             let up_to = end.map_or_else(String::new, |end| format!(", offsets below {end}"));
             let line = format!(

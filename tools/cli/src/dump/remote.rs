@@ -115,7 +115,8 @@ impl Report<'_> {
             Ok(parsed) => parsed,
             Err(why) => return Ok(self.damage(&manifest, &why.to_string())?),
         };
-        let (metadata, length) = (&parsed.metadata, parsed.chunks.segment_bytes());
+        let metadata = &parsed.metadata;
+        let length = parsed.chunks.segment_bytes();
         let about = format!(
             "offsets {} to {}, {}",
             metadata.segment.start,
@@ -183,8 +184,8 @@ fn aborted(
     manifest: &Manifest,
     decoder: &Decoder,
 ) -> io::Result<TransactionIndex> {
-    let (id, range) =
-        (manifest.metadata.segment, manifest.indexes.transaction.clone().unwrap_or_default());
+    let id = manifest.metadata.segment;
+    let range = manifest.indexes.transaction.clone().unwrap_or_default();
     let stored =
         if range.is_empty() { Bytes::new() } else { objects.get(path, Some(range.clone()))? };
     let bytes = decoder.index(&range, stored).map_err(damage)?;

@@ -226,7 +226,8 @@ fn in_words(position: u64, header: &BatchHeader) -> String {
         Err(number) => parts.push(format!("unknown codec {number}")),
     }
     if header.has_producer() {
-        let (id, epoch) = (header.producer_id.0, header.producer_epoch);
+        let id = header.producer_id.0;
+        let epoch = header.producer_epoch;
         let (first, last) = (header.base_sequence, header.last_sequence());
         parts.push(format!("producer {id}/{epoch} sequences {first}..{last}"));
     }

@@ -139,7 +139,8 @@ impl Report<'_> {
         self.begin(path, "leader epochs", "")?;
         for line in text.lines().skip(2) {
             let mut words = line.split(' ').map(str::parse::<i64>).map(Result::unwrap_or_default);
-            let (epoch, start) = (words.next().unwrap_or(-1), words.next().unwrap_or(-1));
+            let epoch = words.next().unwrap_or(-1);
+            let start = words.next().unwrap_or(-1);
             let object = json!({ "epoch": epoch, "start_offset": start });
             self.tell(path, &format!("epoch {epoch} from offset {start}"), object)?;
         }
@@ -164,7 +165,8 @@ impl Report<'_> {
             Ok(meta) => {
                 self.begin(path, "identity of a log directory", "")?;
                 let directory = meta.directory_id.map(|id| id.to_string());
-                let (cluster, node) = (&meta.cluster_id, meta.node_id);
+                let cluster = &meta.cluster_id;
+                let node = meta.node_id;
                 let line = format!(
                     "cluster {cluster}, node {node}, directory {}",
                     directory.as_deref().unwrap_or("without an id")

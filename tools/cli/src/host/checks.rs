@@ -245,7 +245,8 @@ fn time_service(root: &Root) -> Finding {
 /// Looks at the drives below the log directories. Without those, any drive may get the data.
 fn write_cache(root: &Root, log_dirs: &[String]) -> Finding {
     const CHECK: &str = "drive cache";
-    let (mut names, mut unknown) = (BTreeSet::new(), None);
+    let mut names = BTreeSet::new();
+    let mut unknown = None;
     if log_dirs.is_empty() {
         // Loop, RAID and mapped devices have no hardware of their own.
         let is_drive = |name: &String| root.at(&format!("/sys/block/{name}/device")).exists();
@@ -257,7 +258,8 @@ fn write_cache(root: &Root, log_dirs: &[String]) -> Finding {
             Err(why) => unknown = Some(why),
         }
     }
-    let (mut volatile, mut protected) = (Vec::new(), Vec::new());
+    let mut volatile = Vec::new();
+    let mut protected = Vec::new();
     for name in names {
         match root.text(&format!("/sys/block/{name}/queue/write_cache")) {
             Ok(mode) if mode == "write back" => volatile.push(name),

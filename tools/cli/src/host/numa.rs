@@ -24,8 +24,8 @@ pub fn check(root: &Root, log_dirs: &[String]) -> Finding {
     let list =
         |nodes: Vec<&usize>| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let near: BTreeSet<usize> = devices.values().copied().collect();
-    let (far_devices, far_shards) =
-        (list(near.difference(&used).collect()), list(used.difference(&near).collect()));
+    let far_devices = list(near.difference(&used).collect());
+    let far_shards = list(used.difference(&near).collect());
     let (problem, advice) = if !far_devices.is_empty() {
         (
             format!("no shard runs on node {far_devices}"),

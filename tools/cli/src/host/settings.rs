@@ -159,7 +159,8 @@ fn groups(root: &Root) -> Vec<Group> {
     let text = root.text("/etc/group").unwrap_or_default();
     let group = |line: &str| {
         let mut fields = line.split(':');
-        let (name, id) = (fields.next()?.to_owned(), fields.nth(1)?.to_owned());
+        let name = fields.next()?.to_owned();
+        let id = fields.nth(1)?.to_owned();
         let members = fields.next().unwrap_or_default().split(',').map(str::to_owned);
         Some(Group { name, id, members: members.collect() })
     };

@@ -364,8 +364,8 @@ fn tuning_shows_each_change_and_can_be_undone() {
         before: before.to_owned(),
         after: after.to_owned(),
     };
-    let (governor, swappiness) =
-        (change(GOVERNOR, "powersave", "performance"), change(SWAPPINESS, "60", "1"));
+    let governor = change(GOVERNOR, "powersave", "performance");
+    let swappiness = change(SWAPPINESS, "60", "1");
     assert_eq!(changes, [governor, swappiness]);
     assert!(tune(&host.0, &changes).unwrap().is_empty());
     assert_eq!((host.problems(), plan(&host.0)), (vec![], vec![]));
@@ -420,8 +420,8 @@ fn io_uring_is_allowed_for_the_services_group_only() {
 #[test]
 fn the_io_uring_group_of_another_program_stays() {
     const GROUPS: &str = "/etc/group";
-    let (disabled, group) =
-        ("/proc/sys/kernel/io_uring_disabled", "/proc/sys/kernel/io_uring_group");
+    let disabled = "/proc/sys/kernel/io_uring_disabled";
+    let group = "/proc/sys/kernel/io_uring_group";
     let host = Host::new("io_uring-other", &[(disabled, "1"), (group, "70")]);
     host.write(GROUPS, "postgres:x:70:\nflowstone:x:995:\n");
     assert_eq!((host.problems(), plan(&host.0)), (vec![("io_uring", State::Wrong)], vec![]));

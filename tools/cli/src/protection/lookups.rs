@@ -114,7 +114,8 @@ impl Lookups {
                 topic.schemas.trim();
                 topic.unknown.retain(|_, (_, last)| last.elapsed() < FORGOTTEN_AFTER);
             }
-            (self.period, self.wait_left) = (Instant::now(), LOOKUP_WAIT);
+            self.period = Instant::now();
+            self.wait_left = LOOKUP_WAIT;
         }
     }
 
@@ -140,7 +141,8 @@ impl Lookups {
         drops: bool,
     ) -> Result<bool, Cause> {
         let registry = self.registry.clone().ok_or_else(|| Cause::SchemasNeeded(ids.clone()))?;
-        let (began, wait) = (Instant::now(), registry.unknown_wait);
+        let began = Instant::now();
+        let wait = registry.unknown_wait;
         let answer = self.look_up(registry, (topic.to_owned(), ids.clone()));
         self.wait_left = self.wait_left.saturating_sub(began.elapsed());
         let Some(answer) = answer else { return Ok(false) };
@@ -160,7 +162,8 @@ impl Lookups {
         answer: Answer,
         patience: Option<Duration>,
     ) -> Result<bool, Cause> {
-        let (own, now) = (self.topics.entry(topic.to_owned()).or_default(), Instant::now());
+        let own = self.topics.entry(topic.to_owned()).or_default();
+        let now = Instant::now();
         own.is_known |= answer.knows_topic;
         let mut is_complete = true;
         for (id, text) in answer.schemas {

@@ -75,7 +75,8 @@ impl Protection {
 
     /// The first record that [`Self::apply`] has just dropped from this batch.
     pub fn first_drop(&mut self, topic: &str, batch: &Bytes) -> Option<String> {
-        let (rule, schemas) = (self.rules.for_topic(topic)?, self.lookups.schemas(topic));
+        let rule = self.rules.for_topic(topic)?;
+        let schemas = self.lookups.schemas(topic);
         let Refusal { offset, cause } = rule.first_refusal(topic, batch, &self.keys, schemas)?;
         Some(format!("such as offset {offset}: {cause}"))
     }

@@ -108,7 +108,8 @@ fn compare(old: &[String], new: &[String]) -> Vec<Line> {
         removal.filter(fits).max(addition.filter(fits))
     };
     let end = loop {
-        let (edits, last) = (rounds.len() - 1, &rounds[rounds.len() - 1]);
+        let edits = rounds.len() - 1;
+        let last = &rounds[rounds.len() - 1];
         let is_end = |added: &usize| {
             last[*added] == Some(old.len()) && line_of_new(old.len(), edits, *added) == new.len()
         };
@@ -121,11 +122,12 @@ fn compare(old: &[String], new: &[String]) -> Vec<Line> {
         rounds.push((0..=edits + 1).map(furthest).collect());
     };
     let Some(mut added) = end else {
-        let (removed, added) =
-            (old.iter().cloned().map(Line::Removed), new.iter().cloned().map(Line::Added));
+        let removed = old.iter().cloned().map(Line::Removed);
+        let added = new.iter().cloned().map(Line::Added);
         return removed.chain(added).collect();
     };
-    let (mut lines, mut y) = (Vec::new(), new.len());
+    let mut lines = Vec::new();
+    let mut y = new.len();
     for edits in (1..rounds.len()).rev() {
         let (x, is_addition) =
             step(&rounds[edits - 1], added).expect("the end was reached this way");
@@ -136,7 +138,8 @@ fn compare(old: &[String], new: &[String]) -> Vec<Line> {
         } else {
             Line::Removed(old[x - 1].clone())
         });
-        (y, added) = (start - usize::from(is_addition), added - usize::from(is_addition));
+        y = start - usize::from(is_addition);
+        added -= usize::from(is_addition);
     }
     lines.extend(new[..y].iter().rev().cloned().map(Line::Same));
     lines.reverse();
@@ -195,7 +198,8 @@ mod tests {
             (0..bits.ilog2()).map(|at| (bits >> at & 1).to_string()).collect::<Vec<_>>()
         };
         for (old, new) in (1..64).flat_map(|old| (1..64).map(move |new| (text(old), text(new)))) {
-            let (mut texts, mut edits) = ([Vec::new(), Vec::new()], 0);
+            let mut texts = [Vec::new(), Vec::new()];
+            let mut edits = 0;
             for line in compare(&old, &new) {
                 let (text, sides) = match line {
                     Line::Same(text) => (text, 0..2),

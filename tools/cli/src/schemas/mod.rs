@@ -103,7 +103,8 @@ impl Subjects {
         (method, path): (&str, &str),
         body: Option<&Value>,
     ) -> Result<Value, Failure> {
-        let (began, mut pauses) = (Instant::now(), self.settings.pauses());
+        let began = Instant::now();
+        let mut pauses = self.settings.pauses();
         loop {
             let (status, json) = self.in_time(self.registry.request(method, path, body))?;
             if (200..300).contains(&status) {

@@ -181,7 +181,8 @@ mod tests {
         let node =
             Hardware { cores: 64, disks: 8, disk_write_rate: 3e9, network_gbit: 100.0, ..NODE };
         for (kib, hours) in [(16, 1), (1, 1), (16, 24)] {
-            let (batch_bytes, retention) = (f64::from(kib << 10), f64::from(hours * 3600));
+            let batch_bytes = f64::from(kib << 10);
+            let retention = f64::from(hours * 3600);
             let workload =
                 Workload { readers: 1.0, replicas: 3, batch_bytes, retention, ..WORKLOAD };
             let (rate, limit) = capacity(&workload, &node);

@@ -58,7 +58,8 @@ impl Contents<'_> {
 
     async fn check_indexes(&self) -> Result<TransactionIndex, Fault> {
         let Manifest { metadata, indexes, chunks, .. } = self.manifest;
-        let (base, part) = (metadata.segment.start, Part::Indexes);
+        let base = metadata.segment.start;
+        let part = Part::Indexes;
         let object = self.get(part, 0..self.manifest.object_bytes()[1].1).await?;
         let files = indexes.map(|range| {
             let stored = object.slice(range.start as usize..range.end as usize);
@@ -82,8 +83,10 @@ impl Contents<'_> {
 
     async fn check_batches(&self, aborted: &TransactionIndex) -> Result<(), Fault> {
         let Manifest { metadata, chunks, .. } = self.manifest;
-        let (base, size) = (metadata.segment.start, chunks.segment_bytes());
-        let (mut scanner, mut window) = (Scanner::new(base, 0, base, size, true), BytesMut::new());
+        let base = metadata.segment.start;
+        let size = chunks.segment_bytes();
+        let mut scanner = Scanner::new(base, 0, base, size, true);
+        let mut window = BytesMut::new();
         let mut markers =
             Markers::new(aborted.entries(), metadata.epochs.first().map_or(base, |it| it.1));
         while scanner.position() < size {

@@ -50,7 +50,8 @@ impl Discard {
             let found = inventory.reconcile();
             let foreign = inventory.dispensable(&found.foreign);
             for manifest in foreign.iter().filter_map(|id| inventory.manifest(*id)) {
-                let (id, end) = (manifest.metadata.segment, manifest.metadata.end);
+                let id = manifest.metadata.segment;
+                let end = manifest.metadata.end;
                 table.push([json!(inventory.name_of(id)), json!(id.start.0), json!(end.0)]);
             }
             for marker in &found.foreign_markers {

@@ -76,8 +76,8 @@ impl Export {
             for index in layout.indices() {
                 let inventory =
                     Inventory::take(store, cluster, layout, index, Depth::Manifests).await?;
-                let (place, states) =
-                    (records::place_of(inventory.id, places.len()), known.remove(&inventory.id));
+                let place = records::place_of(inventory.id, places.len());
+                let states = known.remove(&inventory.id);
                 let difference =
                     Difference::of(&layout.name, inventory, &states.unwrap_or_default())?;
                 for values in difference.values.chunks(RECORDS_AT_ONCE) {
@@ -179,7 +179,8 @@ struct Difference {
 impl Difference {
     /// Duplicates are left out: Kafka looks only at the nearest segment that begins before an offset.
     fn of(topic: &str, mut inventory: Inventory, known: &States) -> Result<Self, Failure> {
-        let (partition, mut difference) = (inventory.id, Self::default());
+        let partition = inventory.id;
+        let mut difference = Self::default();
         let changed = |id, state| records::changed(topic, partition, id, state, clock());
         let stored: BTreeSet<Uuid> = inventory.segments.iter().map(|it| it.id.id).collect();
         inventory.segments.retain(|it| known.get(&it.id.id) != Some(&DELETE_STARTED));

@@ -93,7 +93,9 @@ impl Inventory {
             }
         }
         let mut reads = listed.into_iter().map(|(id, sizes)| {
-            let (store, prefix, (done, read)) = (store.clone(), prefix.clone(), oneshot());
+            let store = store.clone();
+            let prefix = prefix.clone();
+            let (done, read) = oneshot();
             spawn(async move {
                 let mut segment = Segment { id, manifest: None, fault: None };
                 segment.fault = segment.read(&store, &prefix, partition, sizes, depth).await.err();
@@ -110,7 +112,9 @@ impl Inventory {
             }
             under_way.extend(reads.next());
         }
-        let (log, local_start, told) = (LeaderLog::EMPTY, Offset::ZERO, TieredPartition::default());
+        let log = LeaderLog::EMPTY;
+        let local_start = Offset::ZERO;
+        let told = TieredPartition::default();
         Ok(Self { id: partition, prefix, segments, markers, log, local_start, told })
     }
 
@@ -239,8 +243,8 @@ impl Segment {
         sizes: Sizes,
         depth: Depth,
     ) -> Result<(), Fault> {
-        let (size, part) =
-            (|part: Part| sizes[part as usize].ok_or(Fault::Incomplete(part)), Part::Manifest);
+        let size = |part: Part| sizes[part as usize].ok_or(Fault::Incomplete(part));
+        let part = Part::Manifest;
         size(part)?;
         let bytes = Box::pin(store.objects.get(&self.id.key(prefix, part), None)).await;
         let bytes = bytes.map_err(|error| Fault::of_call(part, error))?;

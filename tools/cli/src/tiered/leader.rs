@@ -143,7 +143,8 @@ impl LeaderLog {
             Ok((answer.leader_epoch, Offset(answer.end_offset)))
         };
         let (mut epoch, end) = end_of(partition.epoch)?;
-        let (mut epochs, mut first) = (Vec::new(), end);
+        let mut epochs = Vec::new();
+        let mut first = end;
         while first > start {
             let later = LeaderEpoch(epoch);
             (epoch, first) = if epoch > 0 { end_of(epoch - 1)? } else { (0, start) };

@@ -31,7 +31,8 @@ pub async fn unknown(
 ) -> Result<Unused, ObjectError> {
     let used: BTreeSet<_> =
         topics.iter().map(|it| names::topic_prefix(&it.layout.name, it.layout.id)).collect();
-    let (mut unknown, mut partitions) = (BTreeMap::<String, Unknown>::new(), BTreeSet::new());
+    let mut unknown = BTreeMap::<String, Unknown>::new();
+    let mut partitions = BTreeSet::new();
     let count = |object: Object| {
         let prefix = object.key.split_inclusive('/').next().unwrap_or_default();
         if used.contains(prefix)

@@ -156,7 +156,8 @@ pub fn place_of(partition: PartitionId, partitions: usize) -> i32 {
 }
 
 fn entry(topic: &str, partition: PartitionId, id: Uuid) -> SegmentEntry {
-    let (name, index) = (topic.to_owned(), partition.index);
+    let name = topic.to_owned();
+    let index = partition.index;
     let partition = PartitionEntry { name, id: partition.topic, index, ..Default::default() };
     SegmentEntry { partition, id, ..Default::default() }
 }

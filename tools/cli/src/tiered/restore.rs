@@ -334,8 +334,10 @@ impl Plan {
         let name = &topic.description.name;
         let layout = cluster.topics().get(name).cloned();
         let present = layout.as_ref().map_or(0, |it| it.partitions.len() as i32);
-        let (mut ends, mut highest) = (BTreeMap::new(), LeaderEpoch(0));
-        let (mut replaced, mut starts) = (Vec::new(), BTreeMap::new());
+        let mut ends = BTreeMap::new();
+        let mut highest = LeaderEpoch(0);
+        let mut replaced = Vec::new();
+        let mut starts = BTreeMap::new();
         for index in 0..topic.description.partitions.max(present) {
             let id = PartitionId { topic: topic.id, index };
             let inventory = match layout.as_ref().filter(|_| index < present) {

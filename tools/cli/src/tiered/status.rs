@@ -38,7 +38,9 @@ impl Status {
         let mut cluster = common.connect()?;
         let topics = tiered_topics(&mut cluster, &self.topics)?;
         let mut brokers = Table::new(&["broker", "store", "encrypted", "problem"]);
-        let (mut led, mut answering, mut failing) = (BTreeMap::new(), Vec::new(), 0);
+        let mut led = BTreeMap::new();
+        let mut answering = Vec::new();
+        let mut failing = 0;
         for id in cluster.brokers.keys().copied().collect::<Vec<_>>() {
             let answer = survey::tiered(&mut cluster, id);
             let (state, mut problem) = state(&answer, !topics.is_empty());

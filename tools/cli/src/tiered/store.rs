@@ -57,7 +57,8 @@ impl StoreOption {
         work: impl AsyncFnOnce(&mut Store, &mut Cluster) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let RemoteSettings { location, keyring, .. } = read_settings(&self.config, common.timeout)?;
-        let (objects, name) = (ObjectStore::new(&location), location.to_string());
+        let objects = ObjectStore::new(&location);
+        let name = location.to_string();
         let mut cluster = common.connect()?;
         cluster.refresh(None)?;
         let cluster_id = cluster.id.clone().context("the cluster does not tell its id")?;

@@ -38,8 +38,9 @@ struct Listed {
 /// Lists the whole store. Topics that are being removed, and those of other clusters, are left out.
 pub async fn stored_topics(store: &Store) -> anyhow::Result<Vec<StoredTopic>> {
     let mut listed = BTreeMap::<Uuid, Listed>::new();
-    let (mut described, mut removed, mut other_prefixes) =
-        (Vec::new(), BTreeSet::new(), Vec::new());
+    let mut described = Vec::new();
+    let mut removed = BTreeSet::new();
+    let mut other_prefixes = Vec::new();
     let note = |object: flowstone_objects::Object| {
         let key = &object.key;
         if let Some((name, id, object)) = names::parse_key(key) {

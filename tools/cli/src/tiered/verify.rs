@@ -139,7 +139,8 @@ impl Verify {
             layouts.flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))).collect();
         let bar = ProgressBar::new(all.len() as u64).with_finish(ProgressFinish::AndClear);
         for (topic, partition) in all.into_iter().progress_with(bar) {
-            let (name, index) = (&topic.name, partition.index);
+            let name = &topic.name;
+            let index = partition.index;
             let unchecked = |why: &str| {
                 Finding::unknown("partition", format!("{name}-{index} was not checked: {why}"))
             };
@@ -247,7 +248,9 @@ impl Report {
         let Inventory { id, prefix, segments, log, local_start, .. } = inventory;
         let name = format!("{topic}-{}", id.index);
         let found = inventory.reconcile();
-        let (mut count, mut stored_bytes, mut locked) = (0_u64, 0, BTreeMap::<String, u64>::new());
+        let mut count = 0_u64;
+        let mut stored_bytes = 0;
+        let mut locked = BTreeMap::<String, u64>::new();
         let kept = segments.iter().filter(|it| {
             it.manifest.as_ref().is_none_or(|it| it.metadata.end > log.start)
                 && found.expired.binary_search(&it.id).is_err()

@@ -24,8 +24,9 @@ fn as_much_as_goes_is_counted() {
     let report = bench(
         "produce --seconds 500ms --warm-up 100ms --batch-bytes 16KiB --record-bytes 1000 -c 3 -p 4",
     );
-    let (requests, records, bytes) =
-        (number(&report, "requests"), number(&report, "records"), number(&report, "bytes"));
+    let requests = number(&report, "requests");
+    let records = number(&report, "records");
+    let bytes = number(&report, "bytes");
     assert!(requests > 10.0 && number(&report, "errors") == 0.0, "{report}");
     assert!((records - requests * 16.0).abs() < 0.5, "16 records of 1,000 bytes: {report}");
     assert!(bytes / requests > 16_000.0 && bytes / requests <= 16_384.0);
@@ -53,7 +54,8 @@ fn without_acks_what_is_written_counts() {
 #[test]
 fn partitions_are_read_again_and_again() {
     let report = bench("consume --topic t --seconds 500ms --warm-up 0 -c 2 -i 2");
-    let (requests, records) = (number(&report, "requests"), number(&report, "records"));
+    let requests = number(&report, "requests");
+    let records = number(&report, "records");
     assert!(requests > 10.0 && number(&report, "empty") == 0.0, "{report}");
     assert!((records - requests * 100.0).abs() < 0.5, "{report}");
 }

@@ -119,7 +119,8 @@ fn copy_by_the_help(flowstone: &Flowstone, orders: &str, copy: &str) -> String {
 #[test]
 fn a_copy_by_the_help_is_the_same_byte_for_byte() {
     let Some(flowstone) = broker("copy") else { return };
-    let (orders, copy) = (&unique("orders"), &unique("copied"));
+    let orders = &unique("orders");
+    let copy = &unique("copied");
     // One record has a timestamp of 1970, which retention would delete.
     flowstone.run(&format!("topics create {orders} -p 2 -c retention.ms=-1"));
     flowstone.run(&format!("topics create {copy} -p 2 -c retention.ms=-1"));
@@ -254,7 +255,8 @@ fn a_bad_line_ends_the_input_where_it_is() {
 #[test]
 fn groups_share_commit_and_are_reset() {
     let Some(flowstone) = broker("groups") else { return };
-    let (topic, group) = (&unique("grouped"), &unique("group"));
+    let topic = &unique("grouped");
+    let group = &unique("group");
     flowstone.run(&format!("topics create {topic} -p 2"));
     let input: Vec<String> = (0..100).map(|at| format!("{at}:v")).collect();
     flowstone.feed(&format!("produce {topic} -K :"), &input.join("\n"));
@@ -292,7 +294,8 @@ impl Drop for Running {
 #[test]
 fn a_grown_topic_is_shared_out_whole() {
     let Some(flowstone) = broker("grown") else { return };
-    let (topic, group) = (&unique("grown"), &unique("group"));
+    let topic = &unique("grown");
+    let group = &unique("group");
     let consume = || {
         let mut tool = Command::new(env!("CARGO_BIN_EXE_flowstone"));
         tool.args(["-b", &flowstone.bootstrap, "consume", topic, "--group", group]);
@@ -326,7 +329,8 @@ fn a_grown_topic_is_shared_out_whole() {
 #[test]
 fn records_that_could_not_be_written_are_not_committed() {
     let Some(flowstone) = broker("full") else { return };
-    let (topic, group) = (&unique("full"), &unique("group"));
+    let topic = &unique("full");
+    let group = &unique("group");
     flowstone.run(&format!("topics create {topic}"));
     flowstone.feed(&format!("produce {topic}"), &"v\n".repeat(100));
     let consume = format!("consume {topic} --group {group} --from beginning -e");

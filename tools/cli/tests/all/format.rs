@@ -8,7 +8,8 @@ use std::process::Command;
 #[test]
 fn format_needs_no_jaas_file_but_info_does() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("jaas-{}", std::process::id()));
-    let (file, jaas) = (dir.join("server.properties"), dir.join("jaas.conf"));
+    let file = dir.join("server.properties");
+    let jaas = dir.join("jaas.conf");
     let properties = format!(
         "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@localhost:9093\n\
          listeners=SASL_PLAINTEXT://localhost:9092,CONTROLLER://localhost:9093\ncontroller.listener.names=CONTROLLER\n\

@@ -127,7 +127,9 @@ fn apis_and_metrics_are_there() {
         let mut words = line.split(' ');
         let mut number =
             || words.next().and_then(|word| word.parse::<i64>().ok()).expect("a number");
-        let (key, lowest, highest) = (number(), number(), number());
+        let key = number();
+        let lowest = number();
+        let highest = number();
         let all = apis["apis"].as_array().expect("a list");
         let now =
             all.iter().find(|api| api["key"] == key).unwrap_or_else(|| panic!("{line} is gone"));

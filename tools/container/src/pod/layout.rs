@@ -199,7 +199,9 @@ impl Layout {
     /// The variables that give node `id` its roles and its addresses.
     pub(super) fn variables(&self, id: i32, voters: &[i32]) -> [(&'static str, String); 5] {
         let host = self.host(id);
-        let (mut roles, mut listeners, mut advertised) = (Vec::new(), Vec::new(), Vec::new());
+        let mut roles = Vec::new();
+        let mut listeners = Vec::new();
+        let mut advertised = Vec::new();
         let mut listen = |name: &str, port: u16, address: String| {
             listeners.push(format!("{name}://:{port}"));
             advertised.push(format!("{name}://{address}"));

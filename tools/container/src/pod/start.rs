@@ -136,7 +136,8 @@ impl Start<'_> {
     }
 
     fn found(&self, others: &BTreeMap<i32, Answer>) -> Step {
-        let (mut proposed, mut silent) = (None, None);
+        let mut proposed = None;
+        let mut silent = None;
         let mut has_data = self.volume != &Volume::Empty;
         for (id, answer) in others {
             match answer {

@@ -12,7 +12,8 @@ fn layout(keys: &str) -> Layout {
     let text = format!("name=f domain=d brokers=3 controllers=0 maintenance=false {keys}");
     let (external, shared): (Vec<_>, Vec<_>) =
         text.split(' ').partition(|it| it.starts_with("external."));
-    let (external, shared) = (external.join("\n"), shared.join("\n"));
+    let external = external.join("\n");
+    let shared = shared.join("\n");
     Layout::read(&Mounted(&[(layout::FILE, &shared), (layout::EXTERNAL_FILE, &external)])).unwrap()
 }
 
@@ -130,7 +131,8 @@ fn a_volume_keeps_its_voters_whatever_the_values_say() {
 #[test]
 fn another_cluster_id_and_other_protocols_are_refused() {
     let own = membership("A", &[0, 1, 2]);
-    let (usual, maintenance) = (layout(""), layout("maintenance=true"));
+    let usual = layout("");
+    let maintenance = layout("maintenance=true");
     let volume = &Volume::Used(own.clone());
     let start = |layout, required_id, former_protocols| Start {
         layout,
@@ -173,7 +175,8 @@ fn the_state_of_a_volume_follows_from_its_files() {
     let voters = r#"{"votedId":1,"currentVoters":[{"voterId":1},{"voterId":0}],"data_version":0}"#;
     let state = (&*format!("{}/quorum-state", log.0), voters);
     let record = |is_founding| {
-        let (metadata_dir, protocols) = (LOGS.to_owned(), String::new());
+        let metadata_dir = LOGS.to_owned();
+        let protocols = String::new();
         Record {
             membership: membership("A", &[0]),
             is_founding,
@@ -183,7 +186,8 @@ fn the_state_of_a_volume_follows_from_its_files() {
         }
         .text()
     };
-    let (founding, started) = ((RECORD, &*record(true)), (RECORD, &*record(false)));
+    let founding = (RECORD, &*record(true));
+    let started = (RECORD, &*record(false));
     for (files, expected) in [
         (&[][..], "empty"),
         (&[founding], "founding A 0"),
@@ -261,7 +265,8 @@ const OUTSIDE: &str = "inside.voters=0,1,2 outside.voters=7@a:9093,2000@b:9095";
 
 #[test]
 fn voters_outside_the_installation_keep_their_addresses() {
-    let (own, voters) = (layout(OUTSIDE), [0, 1, 2, 7, 2000]);
+    let own = layout(OUTSIDE);
+    let voters = [0, 1, 2, 7, 2000];
     assert_eq!(own.check_voters(&voters), Ok(()));
     assert!(layout(&format!("{OUTSIDE} brokers=2")).check_voters(&voters).is_err());
     let (_, list) = &own.variables(0, &voters)[4];
@@ -318,7 +323,8 @@ fn a_stopped_cluster_with_data_does_not_shrink() {
 #[test]
 fn the_revision_of_a_pod_counts_and_not_that_of_the_config_map() {
     let wanted = layout("broker.revision=a controller.revision=c");
-    let (retry, rollback) = (upgrade(Some(""), "", 3), upgrade(Some("broker.revision=b"), "", 3));
+    let retry = upgrade(Some(""), "", 3);
+    let rollback = upgrade(Some("broker.revision=b"), "", 3);
     let serving = |revision: &str| Node::Serving(revision.to_owned());
     assert!(retry.stops(&wanted, 0, &serving("b")));
     assert!(!rollback.stops(&wanted, 0, &serving("a")));
@@ -354,7 +360,8 @@ fn the_user_of_the_nodes_stays_a_super_user() {
 
 #[test]
 fn less_security_needs_a_confirmation() {
-    let (plain, confirmed) = (layout("maintenance=true"), layout("allow.less.security=true"));
+    let plain = layout("maintenance=true");
+    let confirmed = layout("allow.less.security=true");
     for less in ["BROKER:SSL", "BROKER:SASL_PLAINTEXT", "BROKER:PLAINTEXT"] {
         assert!(check_security(&plain, "BROKER:SASL_SSL", less).is_err());
         assert_eq!(check_security(&confirmed, "BROKER:SASL_SSL", less), Ok(()));

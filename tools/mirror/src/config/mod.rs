@@ -142,7 +142,8 @@ impl Config {
             pairs.iter().map(|(source, target)| (Scope::Flow, format!("{source}->{target}.")));
         let clusters = aliases.iter().rev().map(|alias| (Scope::Cluster, format!("{alias}.")));
         let scopes: Vec<_> = scopes.chain(clusters).collect();
-        let (mut refused, mut without_effect) = (Vec::new(), Vec::new());
+        let mut refused = Vec::new();
+        let mut without_effect = Vec::new();
         for (key, value) in &file.0 {
             let scoped =
                 scopes.iter().find_map(|(scope, prefix)| Some((*scope, key.strip_prefix(prefix)?)));
@@ -162,7 +163,8 @@ impl Config {
             let prefix = format!("{source}->{target}.protect.");
             file.0.keys().any(|key| key.starts_with(&prefix))
         };
-        let (mut flows, mut in_force) = (Vec::new(), BTreeSet::new());
+        let mut flows = Vec::new();
+        let mut in_force = BTreeSet::new();
         for (source, target) in pairs {
             let keys = FlowKeys { file: &file, source, target };
             if keys.is_enabled()? {

@@ -68,12 +68,13 @@ impl<N: Network + Clone> Flow<N> {
             let translate = |name: &_, offset| self.translate(name, offset);
             let (groups, mut failure) =
                 read_groups(&mut source, |it| self.config.groups.selects(it), translate).await;
-            let (before, mut due) = (std::mem::take(&mut last), Vec::new());
+            let before = std::mem::take(&mut last);
+            let mut due = Vec::new();
             let returned = self.returned_topics();
             turn = if turn < groups.len() { turn } else { 0 };
             for (at, (name, group)) in groups.into_iter().enumerate() {
-                let (old, has_turn) =
-                    (before.get(&name), (turn..turn + QUIET_GROUPS_AT_ONCE).contains(&at));
+                let old = before.get(&name);
+                let has_turn = (turn..turn + QUIET_GROUPS_AT_ONCE).contains(&at);
                 if matches!(old, Some((old, true)) if *old == group) && !has_turn {
                     last.insert(name, (group, true));
                 } else {
@@ -134,7 +135,8 @@ impl<N: Network + Clone> Flow<N> {
         is_dry: bool,
         note: &dyn Fn(String),
     ) -> Result<(), Error> {
-        let ((mut source, mut target), mut ends) = (self.clients(), BTreeMap::new());
+        let (mut source, mut target) = self.clients();
+        let mut ends = BTreeMap::new();
         for (at, topic) in topics.iter().enumerate() {
             let Some(copy) = &topic.target else { continue };
             for (index, end) in target.offsets(&copy.name, &copy.indices(), LATEST).await? {
@@ -184,10 +186,11 @@ impl<N: Network + Clone> Flow<N> {
         translated: &(String, Translated),
         rewinds: bool,
     ) -> Result<bool, Error> {
-        let (config, (group, Translated { offsets, share_configs })) = (&self.config, translated);
+        let config = &self.config;
+        let (group, Translated { offsets, share_configs }) = translated;
         if config.every.checkpoints.is_some() && share_configs.is_none() {
-            let (topic, now) =
-                (config.policy.checkpoints(&config.source.label), self.host.wall_clock());
+            let topic = config.policy.checkpoints(&config.source.label);
+            let now = self.host.wall_clock();
             let records = offsets.iter().map(|(name, (from, to))| {
                 checkpoint(group, name, (*from, to.offset), &to.metadata, now)
             });
@@ -211,7 +214,8 @@ async fn read_groups(
     is_wanted: impl Fn(&str) -> bool,
     translate: impl Fn(&Name, i64) -> Option<(Name, i64)>,
 ) -> (BTreeMap<String, Translated>, Option<Error>) {
-    let ((groups, failure), mut all) = (requests::groups(source, is_wanted).await, BTreeMap::new());
+    let (groups, failure) = requests::groups(source, is_wanted).await;
+    let mut all = BTreeMap::new();
     for (group, offsets) in groups {
         let offsets = offsets.into_iter().filter_map(|(name, Committed { offset, metadata })| {
             let (name, translated) = translate(&name, offset)?;
@@ -250,7 +254,8 @@ async fn commit(
     kind: Commit,
     warn: &dyn Fn(String),
 ) -> Result<bool, Error> {
-    let (coordinator, is_share) = (target.coordinator(group).await?, share_configs.is_some());
+    let coordinator = target.coordinator(group).await?;
+    let is_share = share_configs.is_some();
     let present = match requests::offsets(target, coordinator, group, is_share).await {
         Err(error)
             if is_share

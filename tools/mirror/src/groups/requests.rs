@@ -13,7 +13,8 @@ pub async fn groups(
     cluster: &mut Cluster<impl Network>,
     is_wanted: impl Fn(&str) -> bool,
 ) -> (Vec<(ListedGroup, GroupOffsets)>, Option<Error>) {
-    let (mut all, mut failure) = (Vec::new(), cluster.refresh(Some(&[])).await.err());
+    let mut all = Vec::new();
+    let mut failure = cluster.refresh(Some(&[])).await.err();
     for broker in cluster.brokers.keys().copied().collect::<Vec<_>>() {
         let groups = cluster.groups_of(broker).await.map_err(|error| failure = Some(error));
         for group in groups.into_iter().flatten().filter(|it| is_wanted(&it.name)) {
@@ -92,7 +93,8 @@ pub async fn following(
     cluster: &mut Cluster<impl Network>,
     topics: impl IntoIterator<Item = &String>,
 ) -> Result<BTreeSet<String>, Error> {
-    let (topics, mut all) = (BTreeSet::from_iter(topics), BTreeSet::new());
+    let topics = BTreeSet::from_iter(topics);
+    let mut all = BTreeSet::new();
     let topics = topics.into_iter().cloned().collect();
     for (name, configs) in configs_of(cluster, topics, Some(Mark::KEYS)).await? {
         if Mark::follows(&configs?.own) {

@@ -63,7 +63,9 @@ impl Chunk {
 impl Fetched<'_> {
     /// All batches, with their offsets.
     pub fn exact(&self) -> Result<Chunks, String> {
-        let (mut parts, mut count, mut timestamp) = (Vec::new(), 0, Timestamp::NONE);
+        let mut parts = Vec::new();
+        let mut count = 0;
+        let mut timestamp = Timestamp::NONE;
         let end = self.each(|header, mut batch| {
             if header.base_offset.0 < self.from.offset {
                 // The source's log starts within this batch.
@@ -106,7 +108,8 @@ impl Fetched<'_> {
             if !aborted.is_visible(header, &batch).map_err(unreadable(header))? {
                 return Ok(());
             }
-            let (end, (header, batch)) = (end_of(header), self.protected(header, batch)?);
+            let end = end_of(header);
+            let (header, batch) = self.protected(header, batch)?;
             let is_as_produced = header.count > 0
                 && header.count - 1 == header.last_offset_delta
                 && header.base_offset.0 >= self.from.offset
@@ -114,7 +117,8 @@ impl Fetched<'_> {
                 && header.attributes.timestamp_type() == TimestampType::CreateTime;
             let bytes_min = if has_many { UNMERGED_BYTES_MIN } else { 0 };
             if is_as_produced && !splits && (bytes_min..=batch_bytes_max).contains(&batch.len()) {
-                let (records, timestamp) = (header.count.into(), header.max_timestamp);
+                let records = header.count.into();
+                let timestamp = header.max_timestamp;
                 let runs = vec![Run { source: header.base_offset.0, target: 0, count: records }];
                 merger.close();
                 merger.chunks.push(Chunk { bytes: batch, records, end, timestamp, runs });
@@ -203,11 +207,9 @@ impl Merger {
     /// `after` is the end of the record's batch in the source.
     fn push(&mut self, header: &BatchHeader, record: &Record, after: Position) {
         let codec = header.attributes.codec().expect("its records were read");
-        let (key, value, headers) = (
-            record.key.as_deref(),
-            record.value.as_deref(),
-            record.headers.iter().collect::<Vec<_>>(),
-        );
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
+        let headers = record.headers.iter().collect::<Vec<_>>();
         let bytes = bytes_max_of(record);
         if self
             .open
@@ -228,7 +230,9 @@ impl Merger {
             Some(run) if run.source + run.count == record.offset.0 => run.count += 1,
             _ => chunk.runs.push(Run { source: record.offset.0, target: chunk.records, count: 1 }),
         }
-        (chunk.records, chunk.end, chunk.timestamp) = (chunk.records + 1, end, timestamp);
+        chunk.records += 1;
+        chunk.end = end;
+        chunk.timestamp = timestamp;
     }
 
     fn close(&mut self) {

@@ -48,7 +48,8 @@ impl<N: Network + Clone> Flow<N> {
         let mut asked = BTreeMap::new();
         let wanted = partitions.iter().map(|shared| {
             let partition = shared.borrow();
-            let (topic, read) = (&partition.topic.source, partition.read);
+            let topic = &partition.topic.source;
+            let read = partition.read;
             let key = Key::new(version, &topic.name, topic.id, partition.index);
             asked.insert(key.clone(), (shared, partition.generation));
             let layout = topic.partitions.get(partition.index as usize);
@@ -66,7 +67,8 @@ impl<N: Network + Clone> Flow<N> {
             .with_isolation_level(self.config.isolation as i8);
         let response = source.call_in(version, &request).await?;
         check(|| format!("fetch from {}", source.address()), response.error_code, None)?;
-        let (mut reads, mut fetched) = (Vec::new(), 0);
+        let mut reads = Vec::new();
+        let mut fetched = 0;
         for topic in response.responses {
             for data in topic.partitions {
                 let key = Key((topic.topic.clone(), topic.topic_id), data.partition_index);
@@ -98,8 +100,10 @@ impl<N: Network + Clone> Flow<N> {
         partition: &mut Partition,
         data: PartitionData,
     ) -> Result<Option<Chunks>, Error> {
-        let (topic, from) = (partition.topic.clone(), partition.read);
-        let (name, configs) = (&topic.source.name, &topic.source_configs);
+        let topic = partition.topic.clone();
+        let from = partition.read;
+        let name = &topic.source.name;
+        let configs = &topic.source_configs;
         check(|| format!("fetch of {name}-{}", partition.index), data.error_code, None)?;
         if data.diverging_epoch.end_offset >= 0 {
             return Err(Error::Invalid(lost(data.diverging_epoch.end_offset, from.offset)));
@@ -134,7 +138,9 @@ impl<N: Network + Clone> Flow<N> {
             self.change(|state| state.at_gaps.insert(partition.name()));
             return Ok(None);
         }
-        let (dropped, written, waits) = (Cell::new(0), Cell::new(0), Cell::new(false));
+        let dropped = Cell::new(0);
+        let written = Cell::new(0);
+        let waits = Cell::new(false);
         let protect = |batch: &Bytes| {
             let clear = self.without_skipped(name, partition.index, batch)?;
             if topic.rule.is_none() {

@@ -130,12 +130,15 @@ impl<N: Network + Clone> Flow<N> {
             // A full response leaves out the last partitions, so each must be the first in turn.
             turn = (turn + 1) % partitions.len();
             partitions.rotate_left(turn);
-            let (limit, next_fetch) = (window / FETCHES_PER_WINDOW, self.now().after(LINGER));
+            let limit = window / FETCHES_PER_WINDOW;
+            let next_fetch = self.now().after(LINGER);
             let (reads, fetched) = self.fetch(&source, &partitions, limit).await?;
             let admitted = self.admit(reads).await;
-            let (began, mut total) = (self.now(), 0);
+            let began = self.now();
+            let mut total = 0;
             for write in admitted {
-                let (outlet, bytes) = (Rc::clone(&outlet), write.bytes);
+                let outlet = Rc::clone(&outlet);
+                let bytes = write.bytes;
                 let queued = unanswered.get() + bytes;
                 unanswered.set(queued);
                 total += bytes;

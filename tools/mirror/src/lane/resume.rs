@@ -29,7 +29,8 @@ impl<N: Network + Clone> Flow<N> {
         source: &Connection<N::Socket>,
         target: &Connection<N::Socket>,
     ) -> Result<(), Error> {
-        let (now, is_exact) = (self.now(), self.config.mode == Mode::Exact);
+        let now = self.now();
+        let is_exact = self.config.mode == Mode::Exact;
         let is_open = || self.state.borrow().transaction.is_open();
         let due = partitions.iter().filter_map(|shared| {
             let partition = shared.borrow();
@@ -50,9 +51,12 @@ impl<N: Network + Clone> Flow<N> {
         let copied = target.offsets(&names(Partition::target_name), LATEST, all).await?;
         let starts = source.offsets(&names(Partition::name), EARLIEST, all).await?;
         let ends = source.offsets(&names(Partition::name), LATEST, all).await?;
-        let (copied, starts, ends) = (&copied, &starts, &ends);
+        let copied = &copied;
+        let starts = &starts;
+        let ends = &ends;
         let found = due.iter().enumerate().map(|(at, (shared, _))| async move {
-            let (range, end) = ((starts[at].clone()?, ends[at].clone()?), copied[at].clone()?);
+            let range = (starts[at].clone()?, ends[at].clone()?);
+            let end = copied[at].clone()?;
             if is_exact {
                 return Ok((
                     range,
@@ -93,9 +97,11 @@ impl<N: Network + Clone> Flow<N> {
         (start, source_end): Range,
         [source, target]: [&Connection<N::Socket>; 2],
     ) -> Result<Position, Error> {
-        let (topic, index) = (shared.borrow().topic.clone(), shared.borrow().index);
+        let topic = shared.borrow().topic.clone();
+        let index = shared.borrow().index;
         let copied = shared.borrow().copied.filter(|it| it.offset == end);
-        let (name, mut position) = (&topic.name, copied.unwrap_or(Position::at(end)));
+        let name = &topic.name;
+        let mut position = copied.unwrap_or(Position::at(end));
         if (1..start).contains(&end)
             && (self.accepts_gaps || topic.gap(index, end, start).is_none())
         {
@@ -137,7 +143,8 @@ impl<N: Network + Clone> Flow<N> {
         (start, end): Range,
         source: &Connection<N::Socket>,
     ) -> Result<(), Error> {
-        let (topic, index) = (shared.borrow().topic.clone(), shared.borrow().index);
+        let topic = shared.borrow().topic.clone();
+        let index = shared.borrow().index;
         let stored = topic.progress(&self.state.borrow().transaction.progress, index);
         let acked = shared.borrow().producing.as_ref().map(|it| it.acked.next);
         if let Some(Position { offset, batch: Some(copied), .. }) =
@@ -160,7 +167,8 @@ impl<N: Network + Clone> Flow<N> {
         position: Position,
         range: Range,
     ) -> Result<(), Error> {
-        (partition.copied, partition.sent_end) = (Some(position), position.offset);
+        partition.copied = Some(position);
+        partition.sent_end = position.offset;
         let copied = Some(position).filter(|it| it.offset > 0).or(partition.began);
         partition.read = self.first_read(partition, copied, range)?;
         partition.began.get_or_insert(partition.read);
@@ -177,7 +185,8 @@ impl<N: Network + Clone> Flow<N> {
             Some(producing) => producing,
             None => self.begin_to_produce(partition, end_of_copy, range)?,
         };
-        (producing.sequence, producing.is_refused) = (producing.acked_sequence, false);
+        producing.sequence = producing.acked_sequence;
+        producing.is_refused = false;
         let acked = partition.producing.insert(producing).acked.next;
         partition.read = self.first_read(partition, Some(acked), range)?;
         self.change(|state| state.transaction.has_work |= partition.settle());
@@ -191,7 +200,8 @@ impl<N: Network + Clone> Flow<N> {
         end_of_copy: i64,
         (start, end): Range,
     ) -> Result<Producing, Error> {
-        let (topic, index) = (&partition.topic, partition.index);
+        let topic = &partition.topic;
+        let index = partition.index;
         let all = &self.state.borrow().transaction.progress;
         let progress = topic.progress(all, index).map_err(Error::Invalid)?;
         let rule = self.rule_after(topic, all).map_err(|why| self.disagree(why))?;

@@ -67,10 +67,11 @@ impl<N: Network + Clone> Flow<N> {
             let version = self.state.borrow().transaction.version;
             self.until(|state| state.transaction.version != version).await;
         }
-        let (mut writes, producer) =
-            (Vec::<Write>::new(), self.state.borrow().transaction.producer);
+        let mut writes = Vec::<Write>::new();
+        let producer = self.state.borrow().transaction.producer;
         for Read { partition: shared, generation, chunks, end } in reads {
-            let (partition, count) = (&mut *shared.borrow_mut(), chunks.len());
+            let partition = &mut *shared.borrow_mut();
+            let count = chunks.len();
             writes.resize_with(count.max(writes.len()), Write::default);
             for (write, mut chunk) in writes.iter_mut().zip(chunks) {
                 let data = if let Some(producing) = &mut partition.producing {
@@ -82,8 +83,8 @@ impl<N: Network + Clone> Flow<N> {
                     producing.sequence = sequence_plus(producing.sequence, header.count);
                     PartitionProduceData::default().with_index(partition.index)
                 } else {
-                    let (source, from) =
-                        (partition.topic.mark_text().to_owned(), Offset(partition.sent_end));
+                    let source = partition.topic.mark_text().to_owned();
+                    let from = Offset(partition.sent_end);
                     MirrorWrite::Batches { source, from }.to_partition(partition.index)
                 };
                 let data = data.with_records(Some(chunk.bytes.clone()));
@@ -91,7 +92,8 @@ impl<N: Network + Clone> Flow<N> {
                 write.bytes += chunk.bytes.len();
                 write.parts.push(Part { partition: shared.clone(), generation, chunk });
             }
-            (partition.read, partition.sent_end) = (end, end.offset);
+            partition.read = end;
+            partition.sent_end = end.offset;
             partition.writes += count;
             self.change(|state| {
                 state.writes += count;

@@ -58,7 +58,9 @@ impl Reader<'_, '_> {
         if self.out.len() > OUTPUT_BYTES_MAX {
             return Err(Cause::TooLarge);
         }
-        let (start, whole, schema) = (self.out.len(), node.on_object(), self.schema);
+        let start = self.out.len();
+        let whole = node.on_object();
+        let schema = self.schema;
         let is_omitted = whole == Some(Action::Omit);
         let is_written = match &schema.0[id].kind {
             Type::Null => true,
@@ -113,7 +115,8 @@ impl Reader<'_, '_> {
 
     /// Reads the blocks of an array or a map, and writes one block with the items that `item` has written.
     fn blocks(&mut self, item: impl Fn(&mut Self) -> Result<bool, Cause>) -> Result<(), Cause> {
-        let (first, mut written) = (self.out.len(), 0);
+        let first = self.out.len();
+        let mut written = 0;
         while let Some(count) = self.input.block()? {
             for _ in 0..count {
                 let start = self.out.len();
@@ -134,7 +137,8 @@ impl Reader<'_, '_> {
     }
 
     fn scalar(&mut self, of: &avro::Node, node: &Node) -> Result<bool, Cause> {
-        let (action, before) = (node.on_scalar()?, self.input.rest);
+        let action = node.on_scalar()?;
+        let before = self.input.rest;
         // All scalars but logical types are masked by so many zeros.
         let mask = logical_mask(of);
         let zeros = match &of.kind {

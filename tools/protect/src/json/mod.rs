@@ -90,7 +90,8 @@ impl<'a> Reader<'a, '_> {
         self.write("{");
         let first = self.out.len();
         while self.has_more(b'}') {
-            let (start, quoted) = (self.out.len(), self.span(depth)?);
+            let start = self.out.len();
+            let quoted = self.span(depth)?;
             self.has_more(b'}'); // Passes the colon.
             self.write(if start == first { "" } else { "," });
             self.write(quoted);
@@ -163,7 +164,9 @@ impl<'a> Reader<'a, '_> {
 
     /// Passes one value below `depth` levels, without recursion. Returns its text.
     fn span(&mut self, depth: usize) -> Result<&'a str, Cause> {
-        let (bytes, start, mut level) = (self.text.as_bytes(), self.at, depth);
+        let bytes = self.text.as_bytes();
+        let start = self.at;
+        let mut level = depth;
         loop {
             let byte = bytes[self.at];
             self.at += 1;

@@ -157,7 +157,9 @@ fn closure<'a>(
     mut next: Vec<Subschema<'a>>,
     more: impl Fn(Subschema<'a>) -> Vec<Subschema<'a>>,
 ) -> Vec<Subschema<'a>> {
-    let (mut all, mut seen) = (Vec::new(), HashSet::new());
+    let mut all = Vec::new();
+    #[expect(clippy::mutable_key_type, reason = "only the id of a subschema is hashed")]
+    let mut seen = HashSet::new();
     while let Some(it) = next.pop() {
         if seen.insert(it) {
             next.extend(it.referred().into_iter().chain(it.list("allOf")).chain(more(it)).rev());

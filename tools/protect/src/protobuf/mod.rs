@@ -43,7 +43,8 @@ impl Reader<'_, '_> {
         node: &Node,
         depth: usize,
     ) -> Result<Vec<u8>, Cause> {
-        let (schema, mut out) = (self.schema, Vec::new());
+        let schema = self.schema;
+        let mut out = Vec::new();
         while !bytes.is_empty() {
             let item = Item::read(&mut bytes).ok_or(MALFORMED)?;
             let Some(field) = known(schema, id, item) else { continue };
@@ -70,7 +71,8 @@ impl Reader<'_, '_> {
         parent: &Node,
         depth: usize,
     ) -> Result<Option<Vec<u8>>, Cause> {
-        let (node, outer) = (parent.member(name), self.fields.enter(name));
+        let node = parent.member(name);
+        let outer = self.fields.enter(name);
         let value = match (self.schema.type_of(field), node.on_object()) {
             (_, Some(Action::Omit)) => None,
             (Type::Message(_), _) if depth == DEPTH_MAX => return Err(Cause::TooDeep),
@@ -112,7 +114,9 @@ impl Reader<'_, '_> {
         if matches!(node.on_object(), Some(Action::Mask | Action::MaskButLastFour)) {
             return Ok(None);
         }
-        let (schema, mut key, mut value) = (self.schema, None, None);
+        let schema = self.schema;
+        let mut key = None;
+        let mut value = None;
         while !bytes.is_empty() {
             let item = Item::read(&mut bytes).ok_or(MALFORMED)?;
             match (item.number, known(schema, id, item)) {

@@ -25,7 +25,8 @@ fn a_dropped_record_leaves_a_gap_and_the_header_stays() {
         let Protected { batch: new, dropped } = apply("keep=a; on-error=drop", &batch).unwrap();
         let places: Vec<_> = read(&new).iter().map(|it| (it.offset.0, it.timestamp.0)).collect();
         assert_eq!((places, dropped, crc_ok(&new)), (vec![(101, 9), (102, 7)], 2, true));
-        let (old, new) = (BatchHeader::parse(&batch).unwrap(), BatchHeader::parse(&new).unwrap());
+        let old = BatchHeader::parse(&batch).unwrap();
+        let new = BatchHeader::parse(&new).unwrap();
         assert_eq!(new, BatchHeader { count: 2, length: new.length, crc: new.crc, ..old });
     }
     let empty = apply("keep=a; on-error=drop", &batch_of(&[b"x", b"y"])).unwrap().batch;
@@ -122,7 +123,8 @@ fn a_key_with_a_format_has_the_token_of_its_text() {
 #[test]
 fn a_copy_is_compared_with_the_result_of_the_rule() {
     use Comparison::{Different, Dropped, Equal};
-    let (settings, none) = ("keep=a; encrypt=b, c; on-error=drop", Schemas::default());
+    let settings = "keep=a; encrypt=b, c; on-error=drop";
+    let none = Schemas::default();
     let compare = |original: &[u8], copy: Option<(&str, &[u8])>| {
         let copy = copy.map(|(settings, value)| protect(&rule(settings), value, &none).unwrap());
         let pair = (&read(&batch_of(&[original]))[0], copy.as_ref());

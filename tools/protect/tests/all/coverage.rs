@@ -5,7 +5,8 @@ use crate::schemas::{ID, golden, schemas};
 
 /// The paths that match nothing. One that may expose a field ends with `!`.
 fn unmatched(settings: &str, value: &[u8], schemas: &Schemas) -> Vec<String> {
-    let (rule, mut coverage) = (rule(settings), Coverage::default());
+    let rule = rule(settings);
+    let mut coverage = Coverage::default();
     coverage.add_record(&rule, &read(&batch_of(&[value]))[0], schemas);
     let remarks = coverage.remarks(&rule).into_iter();
     remarks

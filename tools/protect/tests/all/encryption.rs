@@ -13,7 +13,8 @@ fn with_one_field() -> Schemas {
 
 /// The length of the encrypted value, which must open again.
 fn length(settings: &str, value: &[u8]) -> usize {
-    let (rule, schemas) = (rule(&format!("keep=; encrypt=a; {settings}")), with_one_field());
+    let rule = rule(&format!("keep=; encrypt=a; {settings}"));
+    let schemas = with_one_field();
     let record = protect(&rule, value, &schemas).unwrap();
     assert_eq!(decrypt(TOPIC, &record, &keys(), &schemas), Ok(Some(value.to_vec())));
     record.value.unwrap().len()
@@ -56,7 +57,9 @@ fn the_fields_and_tokens_of_743f2ae5_stay_valid() {
             let value = STANDARD.decode(file[format][name].as_str().unwrap()).unwrap();
             read(&batch_of(&[&value])).remove(0)
         };
-        let (original, copy, schemas) = (record("original"), record("copy"), golden(format, ID).0);
+        let original = record("original");
+        let copy = record("copy");
+        let schemas = golden(format, ID).0;
         let paths = format!("format={format}; keep=*; token=customer.id");
         let clear = rule(&paths).apply(
             format,

@@ -10,7 +10,8 @@ use crate::schemas::ID;
 fn field(paths: &str, schema: &str, value: &str) -> Result<Value, Cause> {
     let other = r#"{"$defs":{"a b":{"$anchor":"n","type":"integer","minimum":5}}}"#;
     let own = format!(r#"{{"type":"object","required":["a"],"properties":{{"a":{schema}}}}}"#);
-    let (texts, names) = (vec![other.to_owned(), own], vec!["other.json".to_owned()]);
+    let texts = vec![other.to_owned(), own];
+    let names = vec!["other.json".to_owned()];
     let mut schemas = Schemas::default();
     schemas.insert(ID, Some(&SchemaText { schema_type: "JSON".to_owned(), texts, names }));
     let rule = rule(&format!("format=json-schema; on-error=drop; keep=id; {paths}"));

@@ -30,7 +30,8 @@ fn secret(random: &mut Random, depth: usize) -> String {
 fn order(random: &mut Random, id: u64) -> String {
     let mut members = vec![format!(r#""id":{id}"#)];
     for _ in 0..random.below(6) {
-        let (one, other) = (secret(random, 0), secret(random, 0));
+        let one = secret(random, 0);
+        let other = secret(random, 0);
         let member = match random.below(7) {
             0 => format!(r#""customer":{{"id":"SECRET","card":{one},"email":{other}}}"#),
             1 => format!(r#""cust\u006fmer":[{{"\u0069d":"SECRET","id":["SECRET"]}},{one}]"#),
@@ -50,12 +51,16 @@ fn no_planted_secret_leaves_or_is_quoted() {
     let number = |name, usual| std::env::var(name).map_or(usual, |text| text.parse().unwrap());
     let seed = number("FLOWSTONE_SEED", 1);
     println!("FLOWSTONE_SEED={seed}");
-    let (mut random, keys, schemas) = (Random::new(seed), keys(), Schemas::default());
-    let (stopping, dropping) = (rule(RULE), rule(&format!("{RULE}; on-error=drop")));
+    let mut random = Random::new(seed);
+    let keys = keys();
+    let schemas = Schemas::default();
+    let stopping = rule(RULE);
+    let dropping = rule(&format!("{RULE}; on-error=drop"));
     for base in (0..number("RECORDS", 3000)).step_by(BATCH_RECORDS as usize) {
         let mut batch =
             BatchBuilder::new(Offset(base as i64)).compressed(*random.pick(&Codec::ALL), None);
-        let (mut valid, mut broken) = (Vec::new(), Vec::new());
+        let mut valid = Vec::new();
+        let mut broken = Vec::new();
         for id in base..base + BATCH_RECORDS {
             let mut value = order(&mut random, id);
             let fault = random.below(40);

@@ -157,7 +157,8 @@ impl Patient {
     fn there_and_back(&mut self) -> anyhow::Result<()> {
         let written = produce(&mut self.client, &self.topic, 0, plain_batch(&[b"beside"]))?;
         ensure!(written.code == ErrorCode::None, "its record was refused: {}", written.code);
-        let (offset, wait) = (written.base_offset, Duration::from_secs(1));
+        let offset = written.base_offset;
+        let wait = Duration::from_secs(1);
         let wanted = Wanted { partition: 0, offset, bytes_max: 1 << 10, wait };
         let read = fetch(&mut self.client, &self.topic, wanted)?;
         let is_there = read.code == ErrorCode::None && !read.records.is_empty();

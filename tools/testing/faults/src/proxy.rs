@@ -96,7 +96,8 @@ fn carry(client: TcpStream, broker: SocketAddr, state: &Arc<Mutex<State>>) -> io
         state.connections.push(client.try_clone()?);
         state.connections.push(upstream.try_clone()?);
     }
-    let (mut from_client, mut to_broker) = (client.try_clone()?, upstream.try_clone()?);
+    let mut from_client = client.try_clone()?;
+    let mut to_broker = upstream.try_clone()?;
     std::thread::spawn(move || {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(read @ 1..) = from_client.read(&mut buffer) {
@@ -106,9 +107,11 @@ fn carry(client: TcpStream, broker: SocketAddr, state: &Arc<Mutex<State>>) -> io
         }
         let _ = to_broker.shutdown(Shutdown::Both);
     });
-    let (state, mut client) = (Arc::clone(state), client);
+    let state = Arc::clone(state);
+    let mut client = client;
     std::thread::spawn(move || {
-        let (mut answers, mut passed) = (Raw::from(upstream), 0);
+        let mut answers = Raw::from(upstream);
+        let mut passed = 0;
         while let Ok(frame) = answers.frame(Instant::now() + QUIET_MAX) {
             let (swallow, cut) = lock(&state).fate(passed);
             if swallow {

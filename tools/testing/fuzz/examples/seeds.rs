@@ -57,7 +57,8 @@ fn requests(instances: &str) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
     for line in instances.lines() {
         let words: Vec<&str> = line.split(' ').collect();
-        let (key, version): (i16, i16) = (words[1].parse()?, words[2].parse()?);
+        let key: i16 = words[1].parse()?;
+        let version: i16 = words[2].parse()?;
         let Some(row) = Api::from_key(key).map(Api::row) else { continue };
         let frame = words[5];
         // Small ones: libFuzzer joins them.
@@ -83,7 +84,8 @@ fn requests(instances: &str) -> Result<(), Failure> {
 
 /// Responses with one element in each array: the API key, the version counted from the lowest, and the rest.
 fn responses() -> Result<(), Failure> {
-    let (one, name): (&[u8], &[u8]) = (&[0, 0, 0, 1], b"\0\x01t");
+    let one: &[u8] = &[0, 0, 0, 1];
+    let name: &[u8] = b"\0\x01t";
     let broker = [one, one, name, &9092_i32.to_be_bytes()].concat();
     let partition = [&[0; 10], one, one, one, one].concat();
     put("response", "metadata-0", &[&[3, 0], &broker, one, &[0, 0], name, one, &partition])?;
@@ -166,7 +168,8 @@ fn files() -> Result<(), Failure> {
         |index| Place { topic_id, topic: "orders", index, segment: Offset(40), position: 4096 };
     let heads = FRAME_HEAD_BYTES + 2 * place(0).head_bytes();
     let content = |bytes, text| Content { bytes, checksum: checksum(text), end: Offset(42) };
-    let (first, second) = (heads..heads + 5, heads + 5..heads + 11);
+    let first = heads..heads + 5;
+    let second = heads + 5..heads + 11;
     place(0).write_head(&content(first, b"first"), |part| frame.extend_from_slice(part));
     place(7).write_head(&content(second, b"second"), |part| frame.extend_from_slice(part));
     seal_frame(&mut frame, heads + 11, Stamp { generation: 9, number: 3, settled: 2 }, 2);
@@ -380,7 +383,8 @@ fn config() -> Result<(), Failure> {
 }
 
 fn groups() -> Result<(), Failure> {
-    let (group, topic) = ("g".to_owned(), "orders".to_owned());
+    let group = "g".to_owned();
+    let topic = "orders".to_owned();
     let numbered = |number: i16, body: Vec<u8>| [number.to_be_bytes().to_vec(), body].concat();
     let offset_key =
         OffsetCommitKey { group: group.clone(), topic, partition: 3, ..OffsetCommitKey::default() };

@@ -39,8 +39,10 @@ pub(crate) fn segment(data: &[u8]) {
     assert_eq!((&again, good_again), (&found, good), "recovered twice");
     assert_eq!(end, End::Clean, "of what is left");
 
-    let (mut active, mut at) = (Active::new(base, NOW), 0);
-    let (mut epochs, mut producers) = (Epochs::default(), ProducerState::new());
+    let mut active = Active::new(base, NOW);
+    let mut at = 0;
+    let mut epochs = Epochs::default();
+    let mut producers = ProducerState::new();
     for header in &found {
         let batch = &file[at..at + header.total_len()];
         assert!(crc_ok(batch));
@@ -77,7 +79,8 @@ pub(crate) fn segment(data: &[u8]) {
 fn served(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) {
     let cut = cut(window, wanted, segment);
     let bytes = &window[cut.range.clone()];
-    let (mut count, mut next) = (0, segment.map(|segment| segment.start));
+    let mut count = 0;
+    let mut next = segment.map(|segment| segment.start);
     for batch in batches(bytes) {
         let (_, header, batch) = batch.expect("whole batches are handed out");
         assert!(header.last_offset() >= wanted.from && header.last_offset() < wanted.below);
@@ -95,7 +98,8 @@ fn served(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) {
 /// Scans as recovery does: windows of at least `window` bytes. The batches, how it ends, and where.
 fn scan(file: &[u8], base: Offset, window: usize) -> (Vec<BatchHeader>, End, usize) {
     let mut scanner = Scanner::new(base, 0, base, file.len() as u64, true);
-    let (mut found, mut bytes) = (Vec::new(), window);
+    let mut found = Vec::new();
+    let mut bytes = window;
     loop {
         let at = scanner.position() as usize;
         let next = scanner.next();
@@ -139,8 +143,11 @@ pub(crate) fn journal(data: &[u8]) {
     let length = length.expect("what parses has a length");
     assert!(frame.entries.iter().all(|entry| entry.bytes.end <= length));
     fn place(entry: &flowstone_log::journal::Entry) -> Place<'_> {
-        let (topic_id, topic) = (entry.topic_id, entry.topic.as_str());
-        let (index, segment, position) = (entry.index, entry.segment, entry.position);
+        let topic_id = entry.topic_id;
+        let topic = entry.topic.as_str();
+        let index = entry.index;
+        let segment = entry.segment;
+        let position = entry.position;
         Place { topic_id, topic, index, segment, position }
     }
     assert_eq!(frame.len, length);

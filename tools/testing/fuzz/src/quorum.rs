@@ -133,7 +133,8 @@ pub(crate) fn snapshot(data: &[u8]) {
 /// A snapshot of `image` makes the same image, unless its metadata.version cannot tell all of it.
 fn told_again(image: &Image) {
     let id = SnapshotId { end: Offset(9), epoch: LeaderEpoch(2) };
-    let (mut file, time) = (Vec::new(), Timestamp(5));
+    let mut file = Vec::new();
+    let time = Timestamp(5);
     let quorum = Quorum { kraft_version: 1, voters: KraftVoters::default() };
     let quorum = (quorum.kraft_version, &quorum.voters);
     let out = |part: Bytes| file.extend_from_slice(&part);

@@ -170,7 +170,9 @@ async fn open() -> Found {
     let (start, end) = (log.log_start(), log.log_end());
     assert!(start <= end, "{start} to {end}");
     assert_eq!(log.durable_end(), end, "what recovery leaves is on stable storage");
-    let (mut bytes, mut corrupt, mut next) = (Vec::new(), 0, start);
+    let mut bytes = Vec::new();
+    let mut corrupt = 0;
+    let mut next = start;
     while next < end {
         match log.read(next, Offset(i64::MAX), 8 << 10, true).await {
             Ok(out) if out.bytes == 0 => break,
@@ -195,7 +197,8 @@ async fn open() -> Found {
             Err(error) => panic!("reading {next} of {start} to {end}: {error}"),
         }
     }
-    let (epoch, producers) = (log.latest_epoch(), log.producers());
+    let epoch = log.latest_epoch();
+    let producers = log.producers();
     Found::Log(Box::new(Log { start, end, bytes, corrupt, epoch, producers }))
 }
 

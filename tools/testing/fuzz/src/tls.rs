@@ -31,17 +31,20 @@ static SIDES: LazyLock<[(ClientTls, ServerTls); 2]> = LazyLock::new(|| {
 pub(crate) fn records(data: &[u8]) {
     let mut input = Input(data);
     let (client, server) = input.one_of(&SIDES[..]);
-    let (mut from, mut to) = (client.connect("localhost").expect("a name"), server.accept());
+    let mut from = client.connect("localhost").expect("a name");
+    let mut to = server.accept();
     for _ in 0..input.byte() % 8 {
         to.receive(&outgoing(&mut from), &mut Vec::new()).expect("a handshake");
         std::mem::swap(&mut from, &mut to);
     }
-    let (step, was_handshaking) = (1 + usize::from(input.byte()), to.is_handshaking());
+    let step = 1 + usize::from(input.byte());
+    let was_handshaking = to.is_handshaking();
     let mut refusal: Option<Refusal> = None;
     while let Some([kind, content @ ..]) = input.piece() {
         let is_sealed = *kind != RAW && from.send_record(*kind, content).is_ok();
         let tls = if is_sealed { outgoing(&mut from) } else { content.to_vec() };
-        let (may_give, mut plain) = (is_sealed && refusal.is_none() && !to.is_closed(), Vec::new());
+        let may_give = is_sealed && refusal.is_none() && !to.is_closed();
+        let mut plain = Vec::new();
         for piece in tls.chunks(step) {
             let outcome = to.receive(piece, &mut plain).err();
             assert!(refusal.is_none() || refusal == outcome);

@@ -65,7 +65,8 @@ pub(crate) fn response(data: &[u8]) {
     }
 
     let mut input = Input(data);
-    let (key, version) = (input.byte().into(), input.byte().into());
+    let key = input.byte().into();
+    let version = input.byte().into();
     each_request(&mut Response { key, version, rest: input.0 });
 }
 

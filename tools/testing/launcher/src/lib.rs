@@ -73,7 +73,8 @@ impl Process {
 
     /// The log lines so far whose message begins with `message`.
     pub fn lines_with(&self, message: &str) -> Vec<Value> {
-        let (text, field) = (self.said(), message_field(message));
+        let text = self.said();
+        let field = message_field(message);
         let lines = text.lines().filter(|line| line.contains(&field));
         lines.filter_map(|line| serde_json::from_str(line).ok()).collect()
     }

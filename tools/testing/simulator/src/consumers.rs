@@ -79,7 +79,8 @@ impl Consumer {
     /// One that reads these partitions from their start.
     pub fn new(all: Rc<Workload>, number: u32, partitions: impl Iterator<Item = i32>) -> Self {
         let positions: Vec<_> = partitions.map(|partition| (partition, 0)).collect();
-        let (link, limits) = (Link::new(&all.servers), Limits::draw(positions.len()));
+        let link = Link::new(&all.servers);
+        let limits = Limits::draw(positions.len());
         all.control.note(format_args!("consumer {number}: {positions:?}, {limits:?}"));
         Self {
             all,
@@ -124,7 +125,8 @@ impl Consumer {
         let partition = self.positions[0].0;
         self.limits = Limits::ALL;
         self.positions = vec![(partition, self.start(partition))];
-        let (mut log, patience) = (Vec::new(), now().after(LEADER_LEARNS_WITHIN));
+        let mut log = Vec::new();
+        let patience = now().after(LEADER_LEARNS_WITHIN);
         loop {
             let from = self.positions[0].1;
             let Some(response) = self.ask().await else {
@@ -181,7 +183,8 @@ impl Consumer {
         let is_full = !self.limits.in_session || epoch == 0;
         let wanted = |(partition, position): &(i32, i64)| {
             let mut wanted = FetchPartition::default();
-            (wanted.partition, wanted.fetch_offset) = (*partition, *position);
+            wanted.partition = *partition;
+            wanted.fetch_offset = *position;
             wanted.current_leader_epoch = epoch_of(*partition);
             wanted.partition_max_bytes = self.limits.partition_max_bytes;
             wanted
@@ -191,17 +194,20 @@ impl Consumer {
         };
         let partitions: Vec<_> = self.positions.iter().filter(changed).map(wanted).collect();
         let mut topic = FetchTopic::default();
-        (topic.topic, topic.partitions) = (topic_name(TOPIC), partitions);
+        topic.topic = topic_name(TOPIC);
+        topic.partitions = partitions;
         let mut request = FetchRequest::default();
         request.replica_id = (-1).into();
         request.max_wait_ms = self.limits.max_wait.as_millis() as i32;
-        (request.min_bytes, request.max_bytes) = (self.limits.min_bytes, self.limits.max_bytes);
+        request.min_bytes = self.limits.min_bytes;
+        request.max_bytes = self.limits.max_bytes;
         (request.session_id, request.session_epoch) =
             if self.limits.in_session { (id, epoch) } else { (0, -1) };
         request.topics = if topic.partitions.is_empty() { Vec::new() } else { vec![topic] };
         let floors: Vec<_> = self.all.numbers().map(|it| (it, self.all.watermark(it))).collect();
         let sent = self.positions.iter().map(|(it, position)| (*it, (*position, epoch_of(*it))));
-        let (asked, sent) = (now(), sent.collect());
+        let asked = now();
+        let sent = sent.collect();
         let response = self.link.ask(11, &request).await;
         self.session = (0, 0);
         let response = response?;
@@ -214,7 +220,8 @@ impl Consumer {
             return None;
         }
         if self.limits.in_session && response.session_id != 0 {
-            (self.session, self.known) = ((response.session_id, epoch + 1), sent);
+            self.session = (response.session_id, epoch + 1);
+            self.known = sent;
         }
         for answer in response.responses.iter().flat_map(|topic| &topic.partitions) {
             if answer.error_code == 0 {
@@ -247,7 +254,8 @@ impl Consumer {
                     self.list(partition, self.epochs[partition as usize], EARLIEST).await??;
                 let start = start.max(self.start(partition)); // After a crash, what was deleted may be back.
                 if start <= from {
-                    let (what, before) = ("the end of the log", from);
+                    let what = "the end of the log";
+                    let before = from;
                     let back = Violation::WentBack { what, before, after: answer.high_watermark };
                     self.all.check(partition, |_| Err::<(), _>(back));
                 }

@@ -136,13 +136,15 @@ impl Link {
 
     fn move_to(&mut self, address: SocketAddr) {
         if address != self.address {
-            (self.client, self.address) = (None, address);
+            self.client = None;
+            self.address = address;
         }
     }
 
     /// Closes the connection, even if the same broker is drawn again.
     fn move_to_any(&mut self) {
-        (self.client, self.address) = (None, any(&self.servers));
+        self.client = None;
+        self.address = any(&self.servers);
     }
 }
 

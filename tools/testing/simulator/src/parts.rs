@@ -64,8 +64,10 @@ fn tell(name: &str, failure: &Failure, history: Option<&swarm::History>, detail:
 
 /// Plays seeds and prints their sums, or the first failure. Returns whether all went well.
 pub fn report(scenario: &Scenario, seeds: Range<u64>, detail: Detail) -> bool {
-    let (begun, count) = (Instant::now(), seeds.end - seeds.start);
-    let (left, played) = (Mutex::new(seeds), Mutex::new(Vec::new()));
+    let begun = Instant::now();
+    let count = seeds.end - seeds.start;
+    let left = Mutex::new(seeds);
+    let played = Mutex::new(Vec::new());
     let next = || {
         let mut left = left.lock().expect("no thread panics");
         let part = left.start..left.end.min(left.start + PART_SEEDS);
@@ -88,7 +90,8 @@ pub fn report(scenario: &Scenario, seeds: Range<u64>, detail: Detail) -> bool {
     });
     let mut played = played.into_inner().expect("no thread panics");
     played.sort_by_key(|(first, _)| *first);
-    let (mut sums, mut tally) = ([0; 5], Tally::new());
+    let mut sums = [0; 5];
+    let mut tally = Tally::new();
     for (_, outcome) in played {
         match outcome {
             Ok(printed) => {
@@ -106,7 +109,8 @@ pub fn report(scenario: &Scenario, seeds: Range<u64>, detail: Detail) -> bool {
             }
         }
     }
-    let ([events, sent, acknowledged, crashes, power_losses], name) = (sums, scenario.name);
+    let [events, sent, acknowledged, crashes, power_losses] = sums;
+    let name = scenario.name;
     let seconds = begun.elapsed().as_secs_f64();
     let rate = events as f64 / seconds / 1e3;
     // Some scenarios do not count them.

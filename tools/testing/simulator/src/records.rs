@@ -79,7 +79,9 @@ impl Style {
         let now = wall_clock();
         let times: Vec<Timestamp> = ids.iter().map(|_| self.times.stamp(now)).collect();
         for (id, time) in ids.iter().zip(&times) {
-            let (key, value, headers) = (id.key(), id.value(self.value_bytes_max), id.headers());
+            let key = id.key();
+            let value = id.value(self.value_bytes_max);
+            let headers = id.headers();
             let headers: Vec<_> =
                 headers.iter().map(|(name, value)| (name.as_str(), value.as_deref())).collect();
             builder.push(*time, key.as_deref(), Some(&value), &headers);
@@ -130,7 +132,8 @@ pub fn read_all(
         let (_, header, batch) = batch.expect("whole batches are served");
         assert!(crc_ok(batch), "a torn batch was served at offset {}", header.base_offset);
         for record in records_of(&bytes.slice_ref(batch)) {
-            let (offset, expected) = (record.offset.0, position + read.len() as i64);
+            let offset = record.offset.0;
+            let expected = position + read.len() as i64;
             if offset < position {
                 continue; // The batch begins before what was asked for.
             }

@@ -115,7 +115,8 @@ fn two_paths(play: fn(&World) -> Stats, seed: u64) -> Failure {
     let Some(second) = other else {
         return Failure { seed, message, trace: "and not again\n".to_owned() };
     };
-    let (mut first, mut second) = (first.lines(), second.lines());
+    let mut first = first.lines();
+    let mut second = second.lines();
     let mut trace = VecDeque::new();
     loop {
         match (first.next(), second.next()) {
@@ -181,13 +182,16 @@ fn text(panic: &(dyn Any + Send)) -> String {
 /// Whether all went well.
 pub fn report_crashes(seeds: Range<u64>, points: u64) -> bool {
     let name = crash_points::NAME;
-    let (begun, count, mut total) = (Instant::now(), seeds.end - seeds.start, Stats::default());
+    let begun = Instant::now();
+    let count = seeds.end - seeds.start;
+    let mut total = Stats::default();
     for seed in seeds {
         let played = quietly(|| catch_unwind(|| crash_points::play(seed, points)));
         match played {
             Ok(stats) => total += stats,
             Err(panic) => {
-                let (message, place) = (text(&*panic), PLACE.take());
+                let message = text(&*panic);
+                let place = PLACE.take();
                 println!("{name}: seed {seed} failed: {message}{place}");
                 println!("{name}: {} crash points in the seeds before it", total.points);
                 println!(

@@ -40,8 +40,9 @@ impl Sharer<'_> {
         max_wait_ms: i32,
         max_records: i32,
     ) -> ShareFetchRequest {
-        let (group_id, member_id, topics) =
-            (Some(self.0.into()), Some(self.1.into()), topics(id, Vec::new()));
+        let group_id = Some(self.0.into());
+        let member_id = Some(self.1.into());
+        let topics = topics(id, Vec::new());
         ShareFetchRequest {
             group_id,
             member_id,
@@ -69,8 +70,9 @@ impl Sharer<'_> {
                 ..Default::default()
             }
         });
-        let (group_id, member_id, topics) =
-            (Some(self.0.into()), Some(self.1.into()), topics(id, batches.collect()));
+        let group_id = Some(self.0.into());
+        let member_id = Some(self.1.into());
+        let topics = topics(id, batches.collect());
         ShareAcknowledgeRequest { group_id, member_id, session_epoch, topics, ..Default::default() }
     }
 }

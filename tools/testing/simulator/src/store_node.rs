@@ -45,7 +45,8 @@ pub async fn open_dir(path: PathBuf, id: Uuid) -> Result<LogDir, StorageError> {
 /// A store with so little memory that most reads go to the disk, and whose writes take both routes.
 pub fn config(dir: &LogDir, direct_io: bool, journal_bytes: u64) -> StoreConfig {
     let mut config = StoreConfig::new(vec![dir.clone()]);
-    (config.direct_io, config.journal_bytes) = (direct_io, journal_bytes);
+    config.direct_io = direct_io;
+    config.journal_bytes = journal_bytes;
     config.memory_bytes = 256 << 10;
     config.open_files_max = 4;
     config.checkpoint_ms = 150;

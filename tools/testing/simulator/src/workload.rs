@@ -283,8 +283,8 @@ impl Workload {
         loop {
             attempts += 1;
             self.with(partition, |history| batch.sending(history));
-            let (asked, was_served) =
-                (now(), self.served.borrow().contains(&Client::Producer(number)));
+            let asked = now();
+            let was_served = self.served.borrow().contains(&Client::Producer(number));
             let response = link.ask(8, &request).await;
             // Its connection is not dead then.
             if was_served && self.is_alone() && self.is_well_since(asked) {

@@ -28,7 +28,8 @@ struct Peer {
 
 /// Checks the followers until the node stops.
 pub async fn watch(shard: Rc<Shard>) {
-    let (mut peers, stalls) = (Peers::new(), &shard.replicas.work.stalls);
+    let mut peers = Peers::new();
+    let stalls = &shard.replicas.work.stalls;
     let mut lateness = Lateness::default();
     while shard.life.stage() < Stage::Stopping {
         if peers.values().all(|peer| peer.silence.hearing() == Hearing::Fine) {
@@ -89,7 +90,8 @@ fn remove_silent(shard: &Shard, peers: &Peers, partitions: &[Rc<Partition>], che
     }
     for (id, partitions) in removed {
         add(&shard.replicas.work.stalls.silent_removals, partitions);
-        let (me, ms) = (shard.node.id, check.patience.as_millis());
+        let me = shard.node.id;
+        let ms = check.patience.as_millis();
         let text = || {
             format!(
                 "has neither fetched from broker {me} nor answered it for {ms} ms (flowstone.silence.ms)"

@@ -80,7 +80,8 @@ struct Peers {
 
 impl Peers {
     async fn probe(&mut self, shard: &Shard, replicas: &[SlowReplica], timing: Timing) {
-        let (image, began) = (shard.view.image(), now());
+        let image = shard.view.image();
+        let began = now();
         let partitions = replicas.iter().filter_map(|it| image.topics.partition(it.id()));
         let mut ids: BTreeSet<NodeId> =
             partitions.flat_map(|it| it.replicas.iter().copied()).collect();
@@ -100,15 +101,14 @@ impl Peers {
 /// Whether a replica has left its ISR because `directory` is slow, and the ISR keeps its floor without it. Once a write hangs for
 /// `replica.lag.time.max.ms`, `min.insync.replicas` are enough: an idle replica would join, and stop the next producer.
 pub fn stays_out(shard: &Shard, id: PartitionId, directory: Uuid) -> bool {
-    let (me, image) = (shard.node.id, shard.view.image());
+    let me = shard.node.id;
+    let image = shard.view.image();
     let (Some(told), Ok(settings)) = (image.topics.partition(id), shard.view.settings(id.topic))
     else {
         return false;
     };
-    let (rack, min_isr) = (
-        |node: &NodeId| image.rack(*node),
-        usize::try_from(settings.min_insync_replicas).unwrap_or(1),
-    );
+    let rack = |node: &NodeId| image.rack(*node);
+    let min_isr = usize::try_from(settings.min_insync_replicas).unwrap_or(1);
     let mut dirs = shard.node.dirs.iter();
     let Some(dir) = dirs.find(|dir| dir.directory_id() == directory && dir.is_slow()) else {
         return false;
@@ -147,7 +147,8 @@ async fn ask_who_may_leave(
     peers: &mut Peers,
     speeds: &Speeds,
 ) -> Vec<SlowReplica> {
-    let (slow, mut replicas) = (speeds.at_least(DiskSpeed::Slow), Vec::new());
+    let slow = speeds.at_least(DiskSpeed::Slow);
+    let mut replicas = Vec::new();
     let has_old_metadata = speeds.has_old_metadata.get();
     if let Some(timing) = in_force(&broker.view).filter(|_| has_old_metadata || !slow.is_empty()) {
         let slow = slow.clone();
@@ -165,8 +166,8 @@ async fn ask_who_may_leave(
         may_leave: replicas.clone(),
         ..AssignReplicasToDirsRequest::default()
     };
-    let (asked, interval) =
-        (now(), in_force(&broker.view).map_or(Duration::ZERO, Timing::interval));
+    let asked = now();
+    let interval = in_force(&broker.view).map_or(Duration::ZERO, Timing::interval);
     let results = ask(broker, peers, request).await;
     // A controller on the same storage answers when the stall is over. The next test write shows that.
     if now().since(asked) > interval && results.contains(&true) {
@@ -230,7 +231,8 @@ async fn leave(broker: &Rc<Broker>, peers: &Peers, replicas: Vec<SlowReplica>) -
     let leads = |replica: &SlowReplica| replica.leader_epoch != LeaderEpoch::NONE.0;
     let until = now().after(in_force(&broker.view).map_or(Duration::ZERO, Timing::interval));
     let prepare = move |owner: &Rc<Broker>, id, replica: SlowReplica| {
-        let (partition, epoch) = (owner.replicas.find(id), LeaderEpoch(replica.leader_epoch));
+        let partition = owner.replicas.find(id);
+        let epoch = LeaderEpoch(replica.leader_epoch);
         if partition.is_none() && leads(&replica) {
             owner.replicas.step_down_when_open(id, epoch);
         }
@@ -285,7 +287,8 @@ async fn ask(
     peers: &Peers,
     mut request: AssignReplicasToDirsRequest,
 ) -> Vec<bool> {
-    (request.broker_id, request.broker_epoch) = (broker.node.id.0, broker.node.broker_epoch());
+    request.broker_id = broker.node.id.0;
+    request.broker_epoch = broker.node.broker_epoch();
     request.answering_brokers.clone_from(&peers.answering);
     controller_link::ask(broker, request).await.map(|response| response.granted).unwrap_or_default()
 }

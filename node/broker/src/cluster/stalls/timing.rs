@@ -15,7 +15,8 @@ pub fn in_force(view: &ClusterView) -> Option<Timing> {
 
 /// Waits for the next check. Returns `None` after a pause while only Kafka's timeouts apply.
 pub async fn next_check(view: &ClusterView, lateness: &mut Lateness) -> Option<Check> {
-    let (timing, since) = (in_force(view), now());
+    let timing = in_force(view);
+    let since = now();
     let due = since.after(timing.map_or(PAUSE_MAX, Timing::interval));
     while now() < due && in_force(view) == timing {
         sleep(due.since(now()).min(PAUSE_MAX)).await;

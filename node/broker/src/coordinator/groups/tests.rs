@@ -66,8 +66,8 @@ impl Broker {
         for record in [me.into(), topic.into(), told.into()] {
             image.apply(record, &mut Delta::default()).unwrap();
         }
-        let (image, view) =
-            (Arc::new(image), ClusterView::new(&Config::dev("data", 9092, &[]).unwrap().config));
+        let image = Arc::new(image);
+        let view = ClusterView::new(&Config::dev("data", 9092, &[]).unwrap().config);
         view.set_image(Arc::clone(&image), Offset::ZERO);
         let coordinators = Coordinators::<Groups>::new(Rc::new(view), StateMemory::default());
         Self {

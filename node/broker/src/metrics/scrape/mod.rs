@@ -345,7 +345,8 @@ impl Scrape {
             broker.survey(|broker: Rc<Broker>| async move { OfShard::look(&broker).await }).await;
         let mut dirs = Vec::new();
         for (dir, volume) in broker.node.dirs.iter().zip(&broker.node.volumes) {
-            let (path, space) = (dir.path().display().to_string(), volume.space().await);
+            let path = dir.path().display().to_string();
+            let space = volume.space().await;
             let is_encrypted = disk_encryption::is_encrypted(dir).await;
             dirs.push(OfDir { path, is_offline: dir.failure().is_some(), space, is_encrypted });
         }

@@ -88,7 +88,8 @@ pub struct Fetch<'a> {
 
 impl Default for Fetch<'_> {
     fn default() -> Self {
-        let (max_bytes, partition_bytes) = (50 << 20, 1 << 20);
+        let max_bytes = 50 << 20;
+        let partition_bytes = 1 << 20;
         Self { max_wait_ms: 5000, min_bytes: 1, max_bytes, partition_bytes, from: &[] }
     }
 }

@@ -70,7 +70,8 @@ impl Daemon {
 
     /// `flowstoned` as `command` says; returns at once, so it has no addresses.
     pub fn spawn(command: Command) -> Self {
-        let (process, nowhere) = (Process::spawn(command).unwrap(), ([127, 0, 0, 1], 0).into());
+        let process = Process::spawn(command).unwrap();
+        let nowhere = ([127, 0, 0, 1], 0).into();
         Self { process, clients: nowhere, controllers: nowhere, http: nowhere }
     }
 

@@ -20,7 +20,8 @@ pub fn decision(allows: bool) -> (u16, String) {
 /// Serves until the test ends. `answer` gets the input document. Returns the setting of the URL.
 pub fn serve(answer: impl Fn(&Value) -> Answer + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (address, answer) = (listener.local_addr().unwrap(), Arc::new(answer));
+    let address = listener.local_addr().unwrap();
+    let answer = Arc::new(answer);
     thread::spawn(move || {
         for stream in listener.incoming().map_while(Result::ok) {
             let answer = Arc::clone(&answer);

@@ -68,14 +68,16 @@ impl Open {
         bytes: usize,
         turns: &Semaphore,
     ) -> Result<Buffer, HttpError> {
-        let (stream, turns) = (self.stream.clone(), turns.clone());
+        let stream = self.stream.clone();
+        let turns = turns.clone();
         let receive = async move {
             while buffer.len() < bytes {
                 // The last TLS record may be incomplete.
                 let arrived = stream.arrived_bytes().saturating_sub(SMALL_RECEIVE_BYTES);
                 let step = arrived.clamp(SMALL_RECEIVE_BYTES, LARGE_RECEIVE_BYTES);
                 let upto = bytes.min(buffer.len() + step);
-                let (mut receiving, mut in_turn) = (pin!(stream.recv_exact(buffer, upto)), None);
+                let mut receiving = pin!(stream.recv_exact(buffer, upto));
+                let mut in_turn = None;
                 if step > SMALL_RECEIVE_BYTES {
                     let _turn = turns.acquire().await;
                     in_turn = deadline(now().after(TURN_MAX), &mut receiving).await;
@@ -97,7 +99,8 @@ impl Open {
         &self,
         task: impl Future<Output = io::Result<T>> + 'static,
     ) -> Result<T, HttpError> {
-        let (mut task, mut left) = (pin!(apart(task)), self.silence);
+        let mut task = pin!(apart(task));
+        let mut left = self.silence;
         while !left.is_zero() {
             if let Some(outcome) = deadline(now().after(left), &mut task).await {
                 return outcome.map_err(|error| HttpError::Lost(error.to_string()));

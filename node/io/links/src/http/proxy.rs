@@ -35,8 +35,8 @@ impl Proxy {
 
     /// Whether a list such as that of `NO_PROXY` names a server: by `*`, a domain, an address or a network.
     pub fn is_bypassed(no_proxy: &str, server: &Url) -> bool {
-        let (host, port) =
-            (server.address().host.to_lowercase(), format!(":{}", server.address().port));
+        let host = server.address().host.to_lowercase();
+        let port = format!(":{}", server.address().port);
         no_proxy.to_lowercase().split([',', ' ']).filter(|entry| !entry.is_empty()).any(|entry| {
             let name =
                 entry.strip_suffix(&port).unwrap_or(entry).trim_matches(['*', '.', '[', ']']);

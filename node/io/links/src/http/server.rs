@@ -115,7 +115,8 @@ impl Server {
     }
 
     fn head(&self, request: &Request<'_>, body_bytes: Option<u64>) -> Result<Bytes, HttpError> {
-        let (Request { method, target, headers }, host) = (request, self.url.authority());
+        let Request { method, target, headers } = request;
+        let host = self.url.authority();
         let mut head = match &self.proxy {
             Some(proxy) if !self.url.is_https() => {
                 format!("{method} http://{host}{target} HTTP/1.1\r\n{}", proxy.authorization)
@@ -166,7 +167,8 @@ impl Server {
         let tls = self.tls.as_ref().ok_or("https needs TLS settings")?;
         open.stream =
             Stream::secured(socket, tls.connect(&to.host).map_err(|why| why.to_string())?);
-        let (stream, turns) = (open.stream.clone(), Rc::clone(&self.turns));
+        let stream = open.stream.clone();
+        let turns = Rc::clone(&self.turns);
         let handshake = apart(async move { stream.handshake(&turns).await });
         handshake.await.map_err(|error| format!("{to}: {error}"))?;
         Ok(open)
@@ -174,7 +176,8 @@ impl Server {
 
     /// `localhost` often has an IPv6 and an IPv4 address, and the server listens on one of them.
     async fn socket(&self, to: &Address) -> Result<Connection, String> {
-        let (mut turn, mut failed) = (self.failures.get(), None);
+        let mut turn = self.failures.get();
+        let mut failed = None;
         loop {
             let name = to.clone();
             let address = self.lookup.address(turn, async move { name.look_up().await }).await;

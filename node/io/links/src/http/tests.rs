@@ -94,14 +94,16 @@ fn a_cut_or_changed_response_keeps_the_limit() {
 #[test]
 fn a_connection_is_kept_replaced_and_given_up() {
     let world = World::new(7);
-    let (server, client) = (world.machine("server"), world.machine("client"));
+    let server = world.machine("server");
+    let client = world.machine("client");
     let address = SocketAddr::new(world.address(server), 8181);
     let requests = Rc::new(RefCell::new(Vec::new()));
     let seen = Rc::clone(&requests);
     world.spawn_on(server, async move {
         let listener = Listener::bind(address).await.unwrap();
         for number in 1..10 {
-            let (socket, seen) = (listener.accept().await.unwrap(), Rc::clone(&seen));
+            let socket = listener.accept().await.unwrap();
+            let seen = Rc::clone(&seen);
             spawn(async move {
                 for _ in 0..2 {
                     let mut request = Buffer::with_capacity(4096);
@@ -128,7 +130,8 @@ fn a_connection_is_kept_replaced_and_given_up() {
             let url = format!("http://{}:{port}/v1?a", address.ip());
             Endpoint::new(url.parse().unwrap(), None)
         };
-        let (endpoint, mut bodies) = (at(8181), Vec::new());
+        let endpoint = at(8181);
+        let mut bodies = Vec::new();
         for pause_ms in [100, 100, 100, 100, 100, 100, 60_000] {
             sleep(Duration::from_millis(pause_ms)).await;
             let response = endpoint.post(&[("A", "b")], b"{}", LIMITS).await;

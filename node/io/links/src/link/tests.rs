@@ -56,7 +56,8 @@ async fn serve(connection: Connection, highest: i16, api_versions: i16) {
             let response = ApiVersionsResponse::default()
                 .with_error_code(if known { 0 } else { ErrorCode::UnsupportedVersion as i16 })
                 .with_api_keys(if known { vec![wait] } else { Vec::new() });
-            let (version, mut parts) = (if known { version } else { 0 }, Vec::new());
+            let version = if known { version } else { 0 };
+            let mut parts = Vec::new();
             let reply = ReplyTo { api: Api::ApiVersions, version, correlation_id: 0 };
             reply.encode(&response.into(), &mut parts).unwrap();
             out.extend(&parts.concat()[8..]);
@@ -86,7 +87,8 @@ fn run<T: 'static, F: Future<Output = T> + 'static>(
     ask: impl FnOnce(Link) -> F + 'static,
 ) -> T {
     let world = World::new(7);
-    let (server, client) = (world.machine("server"), world.machine("client"));
+    let server = world.machine("server");
+    let client = world.machine("client");
     let address = SocketAddr::new(world.address(server), 9093);
     let (done, outcome) = oneshot();
     world.spawn_on(server, async move {
@@ -114,7 +116,9 @@ fn each_call_gets_its_own_answer() {
         let left = Rc::new(Cell::new(10));
         let done = Rc::new(RefCell::new(Some(done)));
         for number in 0..10 {
-            let (link, left, done) = (link.clone(), Rc::clone(&left), Rc::clone(&done));
+            let link = link.clone();
+            let left = Rc::clone(&left);
+            let done = Rc::clone(&done);
             spawn(async move {
                 let answer = link.call(&wait(5, number), TIMEOUT).await.unwrap();
                 assert_eq!((answer.number, answer.version), (number, 2));
@@ -174,7 +178,8 @@ fn a_peer_that_is_away_is_an_error() {
 #[test]
 fn an_attempt_to_connect_ends_before_a_call_with_a_long_timeout() {
     let world = World::new(7);
-    let (server, client) = (world.machine("server"), world.machine("client"));
+    let server = world.machine("server");
+    let client = world.machine("client");
     let host = world.address(server).to_string();
     world.power_loss(server);
     let (done, outcome) = oneshot();
@@ -191,7 +196,8 @@ fn an_attempt_to_connect_ends_before_a_call_with_a_long_timeout() {
 fn an_attempt_to_connect_finds_its_peer_within_a_second_after_a_cut() {
     for (cut_ms, connected_after_s) in [(1_200, 2), (3_200, 4), (8_200, 9)] {
         let world = World::new(7);
-        let (server, client) = (world.machine("server"), world.machine("client"));
+        let server = world.machine("server");
+        let client = world.machine("client");
         let address = SocketAddr::new(world.address(server), 9093);
         world.spawn_on(server, async move {
             let listener = Listener::bind(address).await.unwrap();
@@ -203,7 +209,8 @@ fn an_attempt_to_connect_finds_its_peer_within_a_second_after_a_cut() {
         let (done, outcome) = oneshot();
         world.spawn_on(client, async move {
             let to = Address { host: address.ip().to_string(), port: address.port() };
-            let (link, began) = (Link::new(to, "node-1", &Security::default()), now());
+            let link = Link::new(to, "node-1", &Security::default());
+            let began = now();
             link.connect(Duration::from_secs(30)).await.unwrap();
             _ = done.send(now().since(began).as_secs());
         });
@@ -217,7 +224,8 @@ fn an_attempt_to_connect_finds_its_peer_within_a_second_after_a_cut() {
 #[test]
 fn an_attempt_that_was_given_up_does_not_connect() {
     let world = World::new(7);
-    let (server, client) = (world.machine("server"), world.machine("client"));
+    let server = world.machine("server");
+    let client = world.machine("client");
     let address = SocketAddr::new(world.address(server), 9093);
     let accepted = Rc::new(Cell::new(0));
     let count = Rc::clone(&accepted);

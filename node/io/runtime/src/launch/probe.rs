@@ -146,7 +146,8 @@ pub fn probe() -> Result<Host, ProbeError> {
     let locked_memory = getrlimit(Resource::Memlock).current;
     let limits = Limits { open_files: raise_open_files()?, locked_memory };
     let groups = ControlGroups::of_process();
-    let (memory_bytes, cpu_quota) = (memory_bytes(&groups), groups.cpu_quota(shards));
+    let memory_bytes = memory_bytes(&groups);
+    let cpu_quota = groups.cpu_quota(shards);
     Ok(Host { kernel: release(), topology, limits, memory_bytes, cpu_quota })
 }
 
@@ -304,7 +305,8 @@ mod tests {
             let error = io::Error::from_raw_os_error(code);
             explain_on(error, disabled, limit, 16, release.to_owned())
         };
-        let (new, rhel) = ("6.1.0-26-amd64", "5.14.0-570.el9.x86_64");
+        let new = "6.1.0-26-amd64";
+        let rhel = "5.14.0-570.el9.x86_64";
         check(&of(libc::ENOSYS, 0, None, new), "CONFIG_IO_URING");
         check(&of(libc::EPERM, 2, None, new), "io_uring_disabled = 2: `sudo flowstone host tune`");
         check(&of(libc::EPERM, 0, None, new), "seccomp");

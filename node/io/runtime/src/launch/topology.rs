@@ -76,7 +76,8 @@ pub(crate) fn unpin() {
 ///
 /// The set lacks the thread's own CPU. If the set had it, the kernel would narrow the set to the affinity that the worker inherits.
 pub(crate) fn cpus_for_workers() -> Option<libc::cpu_set_t> {
-    let (allowed, own) = (ALLOWED.get()?, sched_getaffinity(None).ok()?);
+    let allowed = ALLOWED.get()?;
+    let own = sched_getaffinity(None).ok()?;
     let [own] = cpus_in(&own)[..] else { return None };
     let mut cpus = on_numa_node_of(own, cpus_in(allowed), Path::new(SYSFS_CPUS));
     cpus.retain(|cpu| *cpu != own);

@@ -98,7 +98,8 @@ impl Arena {
     pub fn shrink(&mut self, bytes: usize) -> usize {
         let goal = self.resident_pages.saturating_sub(bytes / PAGE_BYTES);
         for run in self.pages.longest_free().take_while(|run| run.len() >= BLOCK_PAGES) {
-            let (before, end) = (self.resident_pages, run.end / BLOCK_PAGES);
+            let before = self.resident_pages;
+            let end = run.end / BLOCK_PAGES;
             let mut first = end.min(self.is_resident.len());
             while first > run.start.div_ceil(BLOCK_PAGES) && self.resident_pages > goal {
                 first -= 1;

@@ -153,7 +153,8 @@ impl Chunks {
 
     /// Finds a place for `len` pages. Returns `None` if too few free chunks follow each other.
     pub fn take(&mut self, kind: Kind, len: usize) -> Option<Place> {
-        let (known, needed) = (self.all.len(), len.div_ceil(self.chunk_pages));
+        let known = self.all.len();
+        let needed = len.div_ceil(self.chunk_pages);
         if known < needed || !self.are_free(known - needed..known) {
             self.grow_to(known + needed);
         }
@@ -436,13 +437,16 @@ mod tests {
     #[test]
     fn no_lent_page_is_written_again_and_all_memory_counts() {
         let mut model = Model::new(128, 16);
-        let (mut held, mut loans, mut random) = (Vec::new(), Vec::new(), 1_u64);
+        let mut held = Vec::new();
+        let mut loans = Vec::new();
+        let mut random = 1_u64;
         let mut draw = |bound: usize| {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (random >> 33) as usize % bound
         };
         for _ in 0..10_000 {
-            let (kind, most) = ([Kind::Tail, Kind::Read][draw(2)], [3, 3, 10, 50][draw(4)]);
+            let kind = [Kind::Tail, Kind::Read][draw(2)];
+            let most = [3, 3, 10, 50][draw(4)];
             held.extend(model.take(kind, 1 + draw(most)));
             let pages = held[draw(held.len())].clone();
             loans.extend((draw(3) == 0 && model.lend(&pages)).then_some(pages));

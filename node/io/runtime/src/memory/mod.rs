@@ -172,7 +172,8 @@ pub async fn buffers_grown() {
 /// do not wait for new pages. Does nothing in a simulation.
 pub async fn touch_memory(bytes: usize) {
     let touched = POOL.with_borrow_mut(|Pool { arena, cache, share, .. }| {
-        let (arena, pages) = (arena.as_mut()?, bytes.min(*share) / PAGE_BYTES);
+        let arena = arena.as_mut()?;
+        let pages = bytes.min(*share) / PAGE_BYTES;
         let cache = cache.as_ref().inspect(|cache| cache.chunks().touch(pages));
         arena.touch(0, if cache.is_some() { 0 } else { pages });
         Some((Arc::clone(cache.map_or(&arena.region, |cache| &cache.region)), pages))
@@ -221,8 +222,10 @@ pub(crate) fn reserve_for_shard(shard_count: usize) -> io::Result<()> {
     // Without address space for it, responses to local peers are copied.
     let cache = lends.then(|| Cache::reserve(share, bytes_max, HUGE_BYTES).ok()).flatten();
     POOL.with_borrow_mut(|pool| {
-        (pool.arena, pool.cache, pool.share, pool.shard_count) =
-            (Some(arena), cache, share, shard_count);
+        pool.arena = Some(arena);
+        pool.cache = cache;
+        pool.share = share;
+        pool.shard_count = shard_count;
     });
     Ok(())
 }
@@ -326,7 +329,8 @@ impl Pool {
     fn give(&mut self, start: NonNull<u8>, bytes: usize, lasting: bool, home: Option<&Home>) {
         self.counters.used(-(bytes as i64));
         let Some(Home::Arena(home)) = home else { return };
-        let (first, len) = (home.page_at(start), bytes / PAGE_BYTES);
+        let first = home.page_at(start);
+        let len = bytes / PAGE_BYTES;
         match &mut self.arena {
             Some(arena) if Arc::ptr_eq(&arena.region, home) => {
                 arena.give(first, len, lasting);

@@ -23,7 +23,9 @@ pub fn prefer_this_node(start: NonNull<u8>, bytes: usize) {
 
 /// Returns the node, if the policy was set.
 fn bind(start: NonNull<u8>, bytes: usize) -> Option<usize> {
-    let (mut mode, mut node, none) = (MPOL_DEFAULT, 0_u32, ptr::null_mut::<u8>());
+    let mut mode = MPOL_DEFAULT;
+    let mut node = 0_u32;
+    let none = ptr::null_mut::<u8>();
     // SAFETY: the kernel writes one number to `mode`, and one to `node`.
     let is_known = unsafe {
         libc::syscall(libc::SYS_get_mempolicy, &raw mut mode, none, 0_usize, none, 0_usize) == 0
@@ -35,7 +37,9 @@ fn bind(start: NonNull<u8>, bytes: usize) -> Option<usize> {
     let mut nodes = [0_u64; NODES_MAX / 64];
     *nodes.get_mut(node as usize / 64)? = 1 << (node % 64);
     // The kernel reads one bit less than it is told.
-    let (start, nodes, bits) = (start.as_ptr(), nodes.as_ptr(), NODES_MAX + 1);
+    let start = start.as_ptr();
+    let nodes = nodes.as_ptr();
+    let bits = NODES_MAX + 1;
     // SAFETY: the kernel reads `NODES_MAX` bits of `nodes`. A policy changes no byte of the mapping.
     let set = unsafe {
         libc::syscall(libc::SYS_mbind, start, bytes, MPOL_PREFERRED, nodes, bits, 0_usize)

@@ -41,8 +41,10 @@ impl Pages {
     /// `count` free pages, at most [`PAGES_MAX`].
     pub fn new(count: usize) -> Self {
         assert!(count <= PAGES_MAX, "{count} pages");
-        let (runs, links) = (vec![0; count + 1], vec![[0; 2]; count]);
-        let (lists, steps) = ([[0; STEPS]; DOUBLINGS], [0; DOUBLINGS]);
+        let runs = vec![0; count + 1];
+        let links = vec![[0; 2]; count];
+        let lists = [[0; STEPS]; DOUBLINGS];
+        let steps = [0; DOUBLINGS];
         let mut pages = Self { runs, links, lists, steps, doublings: 0, free: 0 };
         pages.give(0, count);
         pages
@@ -186,7 +188,8 @@ mod tests {
         let mut pages = Pages::new(65_536);
         for round in 0..10_000 {
             let len = 1 + round * 7 % 40;
-            let (one, other) = (pages.take(len).unwrap(), pages.take(3).unwrap());
+            let one = pages.take(len).unwrap();
+            let other = pages.take(3).unwrap();
             assert!(one + len <= 43 && other + 3 <= 43);
             pages.give(one, len);
             pages.give(other, 3);
@@ -212,7 +215,8 @@ mod tests {
     /// Against a map of who has what: no run meets another, and all pages come back.
     #[test]
     fn runs_never_meet() {
-        let (mut pages, mut held) = (Pages::new(3000), BTreeMap::new());
+        let mut pages = Pages::new(3000);
+        let mut held = BTreeMap::new();
         let mut random = 1_u64;
         for _ in 0..20_000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

@@ -37,8 +37,8 @@ impl Region {
     /// space.
     pub fn reserve(bytes: usize) -> io::Result<Self> {
         let mapped_bytes = bytes + HUGE_BYTES;
-        let (access, flags) =
-            (ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE | MapFlags::NORESERVE);
+        let access = ProtFlags::READ | ProtFlags::WRITE;
+        let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
         // SAFETY: the kernel chooses an address where we have no memory.
         let mapped = unsafe { mmap_anonymous(ptr::null_mut(), mapped_bytes, access, flags)? };
         let mapped = NonNull::new(mapped.cast::<u8>()).expect("a mapping is not at 0");
@@ -46,7 +46,8 @@ impl Region {
         // SAFETY: `skip` is less than a large page, and the mapping is one large page longer.
         let start = unsafe { mapped.add(skip) };
         numa::prefer_this_node(start, bytes);
-        let (returned, any_returned) = (Mutex::default(), AtomicBool::new(false));
+        let returned = Mutex::default();
+        let any_returned = AtomicBool::new(false);
         let region = Self { mapped, mapped_bytes, start, bytes, returned, any_returned };
         // A core dump would walk through terabytes of unused addresses, and delay the restart.
         // SAFETY: the advice changes no byte.

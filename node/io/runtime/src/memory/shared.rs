@@ -38,7 +38,8 @@ struct Slice {
 impl SharedBuffer {
     /// Takes over the buffer and its bytes.
     pub fn new(buffer: Buffer) -> Self {
-        let (len, memory) = (buffer.len(), Arc::new(buffer));
+        let len = buffer.len();
+        let memory = Arc::new(buffer);
         Self(Arc::new(Contents { memory, len, sliced_to: AtomicUsize::new(0) }))
     }
 

@@ -43,7 +43,8 @@ impl Delays {
     /// Notes a turn that entered the kernel at `entered`, and should have left it by `due`.
     pub fn turned(&mut self, entered: Instant, due: Instant, ended: Instant) {
         let began = self.turn_ended.replace(ended).unwrap_or(entered);
-        let (worked, overrun) = (entered.0 - began.0, ended.0.saturating_sub(due.max(entered).0));
+        let worked = entered.0 - began.0;
+        let overrun = ended.0.saturating_sub(due.max(entered).0);
         self.all.record(worked + overrun);
         for (nanos, until) in [(worked, entered), (overrun, ended)] {
             if nanos >= STALL_NANOS_MIN {

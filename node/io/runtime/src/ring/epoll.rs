@@ -90,7 +90,8 @@ impl Epoll {
     }
 
     fn give_to_thread(&self, id: u64, call: FileCall, lane: Lane) {
-        let (done, bell) = (Arc::clone(&self.from_threads), Arc::clone(&self.bell));
+        let done = Arc::clone(&self.from_threads);
+        let bell = Arc::clone(&self.bell);
         lane.threads().run(Box::new(move || {
             // SAFETY: the caller of `push` guarantees it.
             let result = unsafe { call_file(call) };
@@ -169,13 +170,16 @@ impl Epoll {
 
     /// Returns the number of events.
     fn wait(&mut self, limit: Duration) -> usize {
-        let (fd, to, room) = (self.fd.as_raw_fd(), self.events.as_mut_ptr(), BATCH_MAX as i32);
+        let fd = self.fd.as_raw_fd();
+        let to = self.events.as_mut_ptr();
+        let room = BATCH_MAX as i32;
         let exact =
             libc::timespec { tv_sec: limit.as_secs() as i64, tv_nsec: limit.subsec_nanos().into() };
         // SAFETY: the kernel writes at most `room` events, and reads `exact`.
         let result = or_errno(unsafe {
             if self.has_exact_wait {
-                let (exact, signals) = (&raw const exact, null::<libc::sigset_t>());
+                let exact = &raw const exact;
+                let signals = null::<libc::sigset_t>();
                 libc::syscall(libc::SYS_epoll_pwait2, fd, to, room, exact, signals, 0_usize) as i32
             } else {
                 libc::epoll_wait(fd, to, room, limit.as_nanos().div_ceil(1_000_000) as i32)
@@ -203,7 +207,8 @@ fn event_of(call: SocketCall) -> i32 {
 /// # Safety
 /// What the call names must be valid.
 unsafe fn call_socket(id: u64, socket: RawFd, call: SocketCall) -> Option<Completion> {
-    let (yes, mut unread): (libc::c_int, libc::c_int) = (1, 0);
+    let yes: libc::c_int = 1;
+    let mut unread: libc::c_int = 0;
     // SAFETY: the caller guarantees it. Both ioctls take an int.
     let result = or_errno(unsafe {
         match call {

@@ -93,7 +93,9 @@ impl Executor {
     }
 
     fn wake(&self, id: usize) {
-        let (slot, generation, shard) = (id >> 32, (id >> 16) as u16, id as u16);
+        let slot = id >> 32;
+        let generation = (id >> 16) as u16;
+        let shard = id as u16;
         assert_eq!(shard, self.shard, "a waker stays on its shard");
         if let Some(task) = self.tasks.borrow_mut().get_mut(slot)
             && task.generation == generation

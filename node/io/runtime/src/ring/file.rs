@@ -69,7 +69,8 @@ impl File {
         let disk = disk_of(path);
         let path = CString::new(path.as_os_str().as_bytes())?;
         let fd = submit(Open { path, disk, flags, opened: None }).await.opened.expect("done")?;
-        let (is_direct, is_overwritten) = (options.direct, options.dsync);
+        let is_direct = options.direct;
+        let is_overwritten = options.dsync;
         Ok(Self(Rc::new(Descriptor { fd: Some(fd), is_direct, is_overwritten, disk })))
     }
 
@@ -227,7 +228,9 @@ impl Operation for Write {
 
     fn call(&mut self) -> Call {
         let (vectors, count) = self.parts.vectors();
-        let (fd, offset, flags) = (self.file.fd(), self.offset, self.flags);
+        let fd = self.file.fd();
+        let offset = self.offset;
+        let flags = self.flags;
         Call::File(FileCall::Write { fd, vectors, count: count as u32, offset, flags })
     }
 

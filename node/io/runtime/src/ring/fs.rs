@@ -18,7 +18,8 @@ async fn at<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let (disk, path) = (disk_of(path), path.to_owned());
+    let disk = disk_of(path);
+    let path = path.to_owned();
     disks()[disk].directories.ask(move || work(&path)).await
 }
 

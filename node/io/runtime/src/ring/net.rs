@@ -245,7 +245,8 @@ impl Connection {
         let _ = set_option(&fd, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX);
         // This fails if the peer has already disconnected.
         let peer = getpeername(&fd)?.ok_or(io::ErrorKind::NotConnected)?;
-        let (peer, local) = (address_of(peer)?, address_of(getsockname(&fd)?)?);
+        let peer = address_of(peer)?;
+        let local = address_of(getsockname(&fd)?)?;
         if is_on_this_host(peer, local) {
             // No link can be congested. BBR would still pace the sends by timers, which takes a third of a fetch's CPU time.
             // Every kernel has Reno. If it is refused, the host's default stays.
@@ -575,7 +576,8 @@ impl Operation for Send {
         let (start, count) = self.parts.vectors();
         self.message.msg_iov = start;
         self.message.msg_iovlen = count;
-        let (message, is_zero_copy) = (&raw const self.message, self.in_kernel.is_some());
+        let message = &raw const self.message;
+        let is_zero_copy = self.in_kernel.is_some();
         Call::Socket(self.sending.0.fd.as_raw_fd(), SocketCall::Send { message, is_zero_copy })
     }
 
@@ -627,7 +629,9 @@ pub(crate) struct Detached {
 impl Detached {
     pub(crate) fn attach(self) -> Connection {
         let Self { fd, peer, local, sent } = self;
-        let (sent, splice, reports) = (Cell::new(sent), splice::State::default(), Rc::default());
+        let sent = Cell::new(sent);
+        let splice = splice::State::default();
+        let reports = Rc::default();
         let [is_shut, is_sending, has_more] = [(); 3].map(|()| Cell::new(false));
         Connection(Rc::new(Socket {
             fd,

@@ -323,7 +323,8 @@ impl Ops {
     /// The next submission of an operation.
     pub(super) fn submission(&mut self, key: Key) -> Submission {
         let slot = self.slot(key).expect("submitted by its future or by `completed`: it lives");
-        let (lane, is_retry) = (slot.lane.unwrap_or_default(), slot.retries > 0);
+        let lane = slot.lane.unwrap_or_default();
+        let is_retry = slot.retries > 0;
         let may_block = lane.is_transfer && slot.operation.may_block();
         let of = |call| Submission { id: key.user_data(), call, lane, is_retry, may_block };
         if slot.is_pausing {
@@ -428,7 +429,8 @@ impl Ops {
         if slot.operation.advance(result) == Step::Again && !slot.is_cancelled {
             return After::Resubmit(key);
         }
-        let (lane, owner) = (slot.lane, std::mem::replace(&mut slot.owner, Owner::Done));
+        let lane = slot.lane;
+        let owner = std::mem::replace(&mut slot.owner, Owner::Done);
         self.admitted = lane.and_then(|lane| self.lanes.leave(lane));
         match owner {
             Owner::Waiting(waker) => waker.map_or(After::Nothing, After::Wake),

@@ -152,7 +152,8 @@ pub(crate) fn watch_stalls() {
 /// Kernel threads complete a flush in several steps. After its first step, such a thread does not preempt a busy shard
 /// until the scheduler's next tick, which takes milliseconds.
 pub(crate) async fn give_way() {
-    let (shard, began) = (shard(), now());
+    let shard = shard();
+    let began = now();
     if began >= shard.keeps_core_until.get() {
         std::thread::yield_now();
         let kept = now().since(began).saturating_sub(YIELDED_FREE) * KEPT_PER_YIELDED;
@@ -325,7 +326,8 @@ impl Shard {
                 return;
             }
         }
-        let (after, admitted) = (ops.completed(id, result), ops.admitted.take());
+        let after = ops.completed(id, result);
+        let admitted = ops.admitted.take();
         drop(ops);
         if let Some(key) = admitted {
             self.push_op(key);

@@ -176,7 +176,9 @@ mod tests {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (state >> 33) % limit
         };
-        let (mut heap, mut waiting, mut all) = (Heap::default(), BTreeMap::new(), Vec::new());
+        let mut heap = Heap::default();
+        let mut waiting = BTreeMap::new();
+        let mut all = Vec::new();
         for step in 0..20_000 {
             let now = Instant(step / 10);
             match below(5) {

@@ -49,13 +49,16 @@ pub(super) fn directory(path: &Path, pause: &Pause) -> io::Result<()> {
 fn shrink(file: &File, pause: &Pause) -> io::Result<()> {
     let status = file.metadata()?;
     if status.nlink() == 0 && is_open_only_here(file) {
-        let (mut len, mut step) = (status.len(), PAUSED_STEP_BYTES);
+        let mut len = status.len();
+        let mut step = PAUSED_STEP_BYTES;
         while len > 0 {
-            let (began, left) = (Instant::now(), (len - 1) / step * step);
+            let began = Instant::now();
+            let left = (len - 1) / step * step;
             file.set_len(left)?;
             let rest = pause((len - left) as usize, began.elapsed());
             std::thread::sleep(rest);
-            (len, step) = (left, if rest.is_zero() { STEP_BYTES } else { PAUSED_STEP_BYTES });
+            len = left;
+            step = if rest.is_zero() { STEP_BYTES } else { PAUSED_STEP_BYTES };
         }
     }
     Ok(())
@@ -82,7 +85,8 @@ mod tests {
     #[test]
     fn only_a_file_that_nobody_else_has_shrinks() {
         let root = std::env::temp_dir().join(format!("flowstone-unlink-{}", std::process::id()));
-        let (gone, kept) = (root.join("gone"), root.join("kept"));
+        let gone = root.join("gone");
+        let kept = root.join("kept");
         fs::create_dir_all(gone.join("below")).unwrap();
         fs::create_dir_all(&kept).unwrap();
         // A descriptor with O_PATH does not count as open, and still tells the size.

@@ -107,7 +107,8 @@ impl Content {
 
     /// Writes `bytes` at `offset` as part of `operation`. Extends the file if necessary.
     pub fn write(&mut self, operation: u64, offset: u64, bytes: &[u8]) {
-        let (mut at, mut left) = (offset, bytes);
+        let mut at = offset;
+        let mut left = bytes;
         while !left.is_empty() {
             let (page, from) = split(at);
             let (now, later) = left.split_at(left.len().min(PAGE_BYTES - from));
@@ -115,7 +116,8 @@ impl Content {
             let mut new = *old.map_or(&ZEROS, |page| &**page);
             new[from..from + now.len()].copy_from_slice(now);
             self.put(operation, page, Some(Rc::new(new)));
-            (at, left) = (at + now.len() as u64, later);
+            at += now.len() as u64;
+            left = later;
         }
         self.allocated = self.allocated_for(at);
         if at > self.size {

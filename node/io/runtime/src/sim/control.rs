@@ -173,7 +173,8 @@ impl Control {
     pub fn pause(&self, machine: MachineId, length: Duration) {
         with(|state| {
             let home = &mut state.machines[machine.0];
-            (home.paused_at, home.paused_until) = (state.now, state.now + length.as_nanos() as u64);
+            home.paused_at = state.now;
+            home.paused_until = state.now + length.as_nanos() as u64;
         });
     }
 

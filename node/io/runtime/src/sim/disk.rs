@@ -156,7 +156,8 @@ impl Disk {
             Some(_) if create_new => return Err(error(libc::EEXIST)),
             Some(inode) => inode,
             None if create || create_new => {
-                let (content, broken) = (Content::new(), [false; 3]);
+                let content = Content::new();
+                let broken = [false; 3];
                 let file = FileNode { content, modified: now, broken, opens: 0, links: 0 };
                 let inode = self.insert(Node::File(file));
                 self.change(vec![Edit { directory, name, inode: Some(inode) }]);
@@ -184,7 +185,8 @@ impl Disk {
     /// How many of `len` bytes at `offset` fit on the disk.
     pub fn room(&mut self, inode: Inode, offset: u64, len: u64) -> u64 {
         let Some(capacity) = self.capacity else { return len };
-        let (used, is_thin) = (self.used(), self.is_thin);
+        let used = self.used();
+        let is_thin = self.is_thin;
         let content = &self.file(inode).content;
         let free = capacity.saturating_sub(used);
         if is_thin {
@@ -297,7 +299,8 @@ impl Disk {
 
     /// The paths of all files.
     pub fn paths(&self) -> Vec<PathBuf> {
-        let (mut paths, mut next) = (Vec::new(), vec![(PathBuf::from("/"), ROOT)]);
+        let mut paths = Vec::new();
+        let mut next = vec![(PathBuf::from("/"), ROOT)];
         while let Some((path, inode)) = next.pop() {
             match &self.nodes[&inode] {
                 Node::Directory(entries) => {
@@ -568,7 +571,8 @@ mod tests {
     }
 
     fn flush_directory(disk: &mut Disk, path: &str) {
-        let (inode, until) = (disk.directory(Path::new(path)).unwrap(), disk.last_operation());
+        let inode = disk.directory(Path::new(path)).unwrap();
+        let until = disk.last_operation();
         disk.flushed_directory(inode, until);
     }
 

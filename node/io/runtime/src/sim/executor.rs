@@ -79,7 +79,8 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) {
 pub fn spawn_at(home: Here, future: impl Future<Output = ()> + 'static) {
     let future: Pin<Box<dyn Future<Output = ()>>> = Box::pin(future);
     let waker = with(|state| {
-        let (task, slot) = (state.number(), state.tasks.vacant_key());
+        let task = state.number();
+        let slot = state.tasks.vacant_key();
         let waker = Arc::new(TaskWaker { task, slot, queued: AtomicBool::new(false) });
         let future = Some(future);
         state.tasks.insert(Task { home, future, waker: Arc::clone(&waker) });
@@ -139,7 +140,8 @@ fn poll(waker: &Arc<TaskWaker>) {
             state.schedule(paused_until, Event::Wake(Waker::from(Arc::clone(waker))));
             return None;
         }
-        let (home, future) = (*home, future.take().expect("a task does not run inside itself"));
+        let home = *home;
+        let future = future.take().expect("a task does not run inside itself");
         state.event(home.machine, Kind::Poll, [task, home.shard as u64, 0]);
         let nanos = state.rng.between(POLL_NANOS.0, POLL_NANOS.1);
         state.now += nanos;

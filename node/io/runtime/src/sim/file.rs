@@ -405,7 +405,9 @@ fn may_open(state: &State, machine: usize) -> io::Result<()> {
 fn delays(state: &mut State, machine: usize, flush: bool) -> (u64, u64) {
     let faults = &state.machines[machine].disk_faults;
     let healthy = if flush { faults.sync_latency } else { faults.latency };
-    let (slow, slow_max, stuck) = (faults.slow, faults.slow_max, faults.stuck);
+    let slow = faults.slow;
+    let slow_max = faults.slow_max;
+    let stuck = faults.stuck;
     let stuck_for = faults.stuck_for.as_nanos() as u64;
     let is_stuck = state.rng.chance(stuck);
     let nanos = if is_stuck {

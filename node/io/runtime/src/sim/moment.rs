@@ -82,7 +82,8 @@ impl Recording {
                 number += 1;
                 (number - 1) % 2 == odd
             });
-            (self.first, self.every) = (self.first + odd * self.every, 2 * self.every);
+            self.first += odd * self.every;
+            self.every *= 2;
         }
     }
 

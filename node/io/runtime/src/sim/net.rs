@@ -145,7 +145,9 @@ impl Endpoint {
 impl State {
     fn latency(&mut self) -> u64 {
         let faults = &self.net.faults;
-        let (healthy, slow, slow_max) = (faults.latency, faults.slow, faults.slow_max);
+        let healthy = faults.latency;
+        let slow = faults.slow;
+        let slow_max = faults.slow_max;
         if self.rng.chance(slow) {
             return self.rng.between(0, slow_max.as_nanos() as u64);
         }
@@ -490,7 +492,8 @@ fn attempt(
     }
     let refuse = state.net.faults.refuse;
     let refused = state.rng.chance(refuse);
-    let (client, server) = (state.number(), state.number());
+    let client = state.number();
+    let server = state.number();
     let listening = state.net.listeners.get_mut(&(to, address.port()));
     let takes = |it: &&mut Listening| it.is_open && !refused && it.queue.len() < BACKLOG;
     let listening = listening.filter(takes);
@@ -736,7 +739,8 @@ impl Connection {
 
     /// Applies the faults that a segment may cause.
     fn break_perhaps(&self, state: &mut State) {
-        let (id, machine) = (self.0.id, self.0.machine);
+        let id = self.0.id;
+        let machine = self.0.machine;
         let NetFaults { reset, silence, .. } = state.net.faults;
         if state.rng.chance(reset) {
             state.transmit(id, What::Reset(libc::ECONNRESET));

@@ -72,7 +72,8 @@ fn interrupted_sends_and_receives_lose_and_repeat_nothing() {
         });
         let mut parts: Vec<_> =
             pattern(1, BYTES).chunks(100_001).map(Bytes::copy_from_slice).collect();
-        let (mut buffer, mut interruptions) = (Buffer::with_capacity(BYTES), 0);
+        let mut buffer = Buffer::with_capacity(BYTES);
+        let mut interruptions = 0;
         while buffer.len() < BYTES {
             if let Err(error) = client.send(std::mem::take(&mut parts)).await {
                 Unsent(parts) = error.downcast().unwrap();
@@ -357,7 +358,8 @@ fn soak() {
     let (tell_end, end) = mailbox(1);
     let received = std::sync::Arc::new(std::sync::Mutex::new((address, Some(end))));
     on_shards(2, move |index| {
-        let (tell_address, tell_end) = (tell_address.clone(), tell_end.clone());
+        let tell_address = tell_address.clone();
+        let tell_end = tell_end.clone();
         let received = received.clone();
         async move {
             if index == 0 {

@@ -131,7 +131,8 @@ fn more_operations_than_the_ring_holds() {
         let want = pattern(1, 1 << 20);
         let (done, mut all_done) = mailbox(COUNT as usize);
         for number in 0..COUNT {
-            let (file, done) = (file.clone(), done.clone());
+            let file = file.clone();
+            let done = done.clone();
             spawn(async move {
                 let offset = number * 97 % 1_000_000;
                 let bytes = read(&file, offset, PAGE_BYTES).await;
@@ -152,7 +153,8 @@ fn names_are_made_moved_listed_and_removed() {
         let deep = folder.join("a/b/c");
         fs::create_dir_all(&deep).await.unwrap();
         fs::create_dir_all(&deep).await.unwrap();
-        let (one, two) = (deep.join("one"), deep.join("two"));
+        let one = deep.join("one");
+        let two = deep.join("two");
         fs::write_atomic(&one, b"first".to_vec()).await.unwrap();
         fs::write_atomic(&one, b"2nd".to_vec()).await.unwrap();
         assert_eq!(fs::read(&one).await.unwrap(), b"2nd");

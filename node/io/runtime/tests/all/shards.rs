@@ -143,7 +143,8 @@ fn offloaded_work_comes_back_even_if_there_is_much_of_it() {
     on_one_shard(move || async move {
         let (tell, mut told) = mailbox(200);
         for number in 0..200 {
-            let (done, tell) = (Arc::clone(&in_shard), tell.clone());
+            let done = Arc::clone(&in_shard);
+            let tell = tell.clone();
             spawn(async move {
                 let work = move || {
                     done.fetch_add(1, SeqCst);
@@ -178,7 +179,8 @@ fn timing_a_disk_is_asked_however_many_wait_for_another() {
         for _ in 0..MANY {
             spawn(offload(|| std::thread::sleep(Duration::from_secs(1))));
             // A pipe to which nobody writes does not open, as no file does on a disk that hangs.
-            let (fifo, tell) = (fifo.clone(), tell.clone());
+            let fifo = fifo.clone();
+            let tell = tell.clone();
             spawn(async move {
                 let _ = fs::sync_dir(&fifo).await;
                 tell.send(()).unwrap();
@@ -227,7 +229,9 @@ fn shards_play_ping_pong() {
     let (to_second, second) = mailbox(1);
     let take = for_shards(vec![first, second]);
     on_shards(2, move |index| {
-        let (mut own, to_first, to_second) = (take(index), to_first.clone(), to_second.clone());
+        let mut own = take(index);
+        let to_first = to_first.clone();
+        let to_second = to_second.clone();
         async move {
             for round in 0..ROUNDS {
                 if index == 0 {
@@ -260,7 +264,8 @@ fn mail_from_many_threads_arrives_whole_and_in_the_order_of_each() {
         })
         .collect();
     on_one_shard(move || async move {
-        let (mut mailbox, mut next) = (take(0), [0; 3]);
+        let mut mailbox = take(0);
+        let mut next = [0; 3];
         for _ in 0..3 * EACH {
             let (sender, number) = mailbox.recv().await;
             assert_eq!(number, next[sender]);

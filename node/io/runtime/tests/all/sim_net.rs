@@ -22,7 +22,8 @@ struct Pair {
 
 fn pair(seed: u64, faults: NetFaults) -> Pair {
     let world = World::new(seed);
-    let (server, client) = (world.machine("server"), world.machine("client"));
+    let server = world.machine("server");
+    let client = world.machine("client");
     world.set_net_faults(faults);
     let address = SocketAddr::new(world.address(server), 9092);
     Pair { world, server, client, address }
@@ -39,7 +40,8 @@ impl Pair {
         S: Future<Output = ()> + 'static,
         C: Future<Output = T> + 'static,
     {
-        let (address, (sender, receiver)) = (self.address, local::oneshot());
+        let address = self.address;
+        let (sender, receiver) = local::oneshot();
         self.world.spawn_on(self.server, async move {
             let listener = Listener::bind(address).await.unwrap();
             serve(listener.accept().await.unwrap()).await;
@@ -140,7 +142,8 @@ fn a_shutdown_ends_what_is_pending() {
 #[test]
 fn the_kernel_closes_what_a_killed_process_had() {
     let pair = pair(4, NetFaults::default());
-    let (control, server) = (pair.world.control(), pair.server);
+    let control = pair.world.control();
+    let server = pair.server;
     let (_, end) = pair.run(
         |connection| async move { drop(drain(connection).await) },
         move |connection| async move {
@@ -155,7 +158,9 @@ fn the_kernel_closes_what_a_killed_process_had() {
 #[test]
 fn a_machine_without_power_says_nothing() {
     let pair = pair(5, NetFaults::default());
-    let (control, server, address) = (pair.world.control(), pair.server, pair.address);
+    let control = pair.world.control();
+    let server = pair.server;
+    let address = pair.address;
     pair.run(
         |connection| async move { drop(drain(connection).await) },
         move |connection| async move {
@@ -205,12 +210,15 @@ fn connections_break_by_chance_and_one_end_may_not_know() {
 #[test]
 fn a_cut_path_holds_bytes_until_it_is_healed() {
     let pair = pair(7, NetFaults::default());
-    let (control, server, client) = (pair.world.control(), pair.server, pair.client);
+    let control = pair.world.control();
+    let server = pair.server;
+    let client = pair.client;
     pair.run(
         |connection| async move { connection.send(vec![pattern(10)]).await.unwrap() },
         move |connection| async move {
             control.cut(server, client);
-            let (again, path) = (control.clone(), (server, client));
+            let again = control.clone();
+            let path = (server, client);
             spawn(async move {
                 sleep(Duration::from_secs(5)).await;
                 again.heal(path.0, path.1);
@@ -230,7 +238,8 @@ fn a_connection_moves_to_another_shard() {
     let mailbox = Rc::new(RefCell::new(Some(mailbox)));
     let address = pair.address;
     pair.world.boot(pair.server, 2, move |shard| {
-        let (mailer, mailbox) = (mailer.clone(), Rc::clone(&mailbox));
+        let mailer = mailer.clone();
+        let mailbox = Rc::clone(&mailbox);
         async move {
             if shard == 0 {
                 let listener = Listener::bind(address).await.unwrap();

@@ -98,7 +98,8 @@ async fn ask(address: SocketAddr) -> std::io::Result<()> {
 fn one_seed_is_one_path() {
     let mut hashes = std::collections::BTreeSet::new();
     for seed in 0..20 {
-        let (first, again) = (play(seed), play(seed));
+        let first = play(seed);
+        let again = play(seed);
         assert_eq!(first, again, "seed {seed}");
         assert!(first.1 > 1_000, "something happened: {} events", first.1);
         hashes.insert(first.0);
@@ -119,7 +120,8 @@ fn timing_days_pass_in_moments() {
 fn let_a_month_pass(limit: Duration) {
     let world = World::new(1);
     let begun = std::time::Instant::now();
-    let (start, wall) = (world.now(), wall_clock());
+    let start = world.now();
+    let wall = wall_clock();
     world.run_for(Duration::from_hours(720));
     assert!(world.now().since(start) >= Duration::from_hours(720));
     assert_eq!(wall_clock().0 - wall.0, 30 * 86_400_000);
@@ -147,7 +149,9 @@ fn shards_know_themselves_and_exchange_mail_in_order() {
     let seen = Rc::clone(&got);
     world.boot(machine, 3, move |shard| {
         assert_eq!((shard_index(), shard_count()), (shard, 3));
-        let (mailer, mailbox, seen) = (mailer.clone(), Rc::clone(&mailbox), Rc::clone(&seen));
+        let mailer = mailer.clone();
+        let mailbox = Rc::clone(&mailbox);
+        let seen = Rc::clone(&seen);
         async move {
             if shard == 0 {
                 let mut mailbox = mailbox.borrow_mut().take().unwrap();
@@ -318,11 +322,16 @@ fn the_trace_can_be_read() {
 #[test]
 fn a_paused_process_goes_on_later_and_is_watched_at_each_step() {
     let world = World::new(1);
-    let (control, machine) = (world.control(), world.machine("one"));
-    let (ticks, seen) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));
-    let (ticking, seeing) = (Rc::clone(&ticks), Rc::clone(&seen));
+    let control = world.control();
+    let machine = world.machine("one");
+    let ticks = Rc::new(Cell::new(0));
+    let seen = Rc::new(Cell::new(0));
+    let ticking = Rc::clone(&ticks);
+    let seeing = Rc::clone(&seen);
     world.boot(machine, 1, move |_| {
-        let (control, ticks, seen) = (control.clone(), Rc::clone(&ticking), Rc::clone(&seeing));
+        let control = control.clone();
+        let ticks = Rc::clone(&ticking);
+        let seen = Rc::clone(&seeing);
         async move {
             let watched = Rc::clone(&ticks);
             control.after_each_step(move || seen.set(watched.get()));

@@ -42,7 +42,8 @@ fn records(seed: u64, len: usize) -> Bytes {
 
 /// Sends the parts while a thread reads and compares them.
 async fn deliver(server: &Connection, client: &TcpStream, parts: Vec<Bytes>) -> Sent {
-    let (mut client, wanted) = (client.try_clone().unwrap(), parts.concat());
+    let mut client = client.try_clone().unwrap();
+    let wanted = parts.concat();
     let reader = std::thread::spawn(move || {
         let mut received = vec![0; wanted.len()];
         client.read_exact(&mut received).unwrap();
@@ -70,7 +71,8 @@ fn only_large_records_are_spliced_and_all_bytes_keep_their_order() {
             let field = || Bytes::from_static(b"field");
             let small = vec![field(), records(1, 20_000), field(), records(2, 20_000)];
             assert_eq!(deliver(&server, &client, small).await, Sent::copy(40_010));
-            let (large, of_heap) = (records(3, 3 * MIB).slice(7..), pattern(4, 300_000).into());
+            let large = records(3, 3 * MIB).slice(7..);
+            let of_heap = pattern(4, 300_000).into();
             let parts = vec![field(), large, records(5, 9000), field(), of_heap, Bytes::new()];
             let splice = (3 * MIB - 7 + 9000) as u64;
             assert_eq!(
@@ -118,7 +120,8 @@ fn unread_pages_count_until_they_are_read_even_after_the_connection_is_closed() 
         return;
     }
     on_one_shard(|| async {
-        let (mut clients, mut spliced) = (Vec::new(), 0);
+        let mut clients = Vec::new();
+        let mut spliced = 0;
         for _ in 0..20 {
             let (server, client) = pair(None).await;
             let mut buffer = Buffer::lasting(2 * MIB);
@@ -145,7 +148,8 @@ fn records_of_another_shard_are_spliced_on_a_connection_that_has_moved() {
     let (mailer, mailbox) = mailbox(1);
     let mailbox = std::sync::Arc::new(std::sync::Mutex::new(Some(mailbox)));
     on_shards(2, move |index| {
-        let (mailer, mailbox) = (mailer.clone(), mailbox.clone());
+        let mailer = mailer.clone();
+        let mailbox = mailbox.clone();
         async move {
             if index == 0 {
                 let (server, client) = pair(None).await;

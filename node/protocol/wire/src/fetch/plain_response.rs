@@ -219,7 +219,8 @@ mod tests {
         let names = ["", "a", "b"].map(topic_name);
         for version in FetchResponse::VERSION_MIN..=FetchResponse::VERSION_MAX {
             for (case, count) in [0, 1, 2, 5, 300].repeat(12).into_iter().enumerate() {
-                let (topics, bytes_max) = ([1, 3][below(2)], [1, 200, 3000][below(3)]);
+                let topics = [1, 3][below(2)];
+                let bytes_max = [1, 200, 3000][below(3)];
                 let partition = |_| PlainPartition {
                     topic: &names[if version >= 13 { 0 } else { below(topics) }],
                     topic_id: Uuid(if version >= 13 { below(topics) as u128 } else { 0 }),

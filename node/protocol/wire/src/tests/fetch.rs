@@ -52,7 +52,8 @@ fn slices_of_the_log_are_sent_as_they_are() {
     let whole = Bytes::from((0..3000).map(|n| n as u8).collect::<Vec<_>>());
     let slices = vec![whole.slice(..1000), whole.slice(1000..1100), whole.slice(1100..)];
     let reply = ReplyTo { api: Api::Fetch, version: 17, correlation_id: 5 };
-    let (mut parts, mut joined) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut joined = Vec::new();
     let empty = response(vec![partition(&Bytes::new()), partition(&Bytes::new())]);
     let records = vec![slices.clone(), Vec::new(), slices];
     reply.encode_fetch(&empty.into(), records, &mut parts).unwrap();
@@ -74,12 +75,14 @@ fn samples(version: i16) -> Vec<FetchResponse> {
     aborted.first_offset = 77;
     whole.aborted_transactions = Some(vec![aborted.clone(), aborted]);
     let mut none = partition(&Bytes::new());
-    (none.records, none.aborted_transactions) = (None, None);
+    none.records = None;
+    none.aborted_transactions = None;
     let mut short = partition(&Bytes::from_static(b"abc"));
     short.error_code = 6;
     let mut endpoints = response(vec![whole.clone(), none, short.clone()]);
     if version >= 7 {
-        (endpoints.error_code, endpoints.session_id) = (70, 5);
+        endpoints.error_code = 70;
+        endpoints.session_id = 5;
     }
     if version >= 16 {
         let mut endpoint = NodeEndpoint::default();

@@ -101,7 +101,8 @@ fn crowd(versions: impl Iterator<Item = Version>) {
 
 /// Decodes a frame, and compares the memory that this took with the bytes that arrived.
 fn check_bounded(version: &Version, parts: &[&[u8]]) {
-    let (Version { api, number, decodes, .. }, frame) = (version, Bytes::from(parts.concat()));
+    let Version { api, number, decodes, .. } = version;
+    let frame = Bytes::from(parts.concat());
     let held = most_held(|| _ = decodes(*number, frame.clone()));
     let allowed = HELD_PER_BYTE * frame.len() + HELD_ALWAYS;
     assert!(held <= allowed, "{api:?} {number}: {held} bytes for {}: {frame:?}", frame.len());

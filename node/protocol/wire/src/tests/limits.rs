@@ -79,7 +79,8 @@ fn elements_are_budgeted() {
 
 /// A name of `name_bytes`, and an array of `count` bytes.
 fn named(name_bytes: u16, count: u32) -> Vec<u8> {
-    let (name, elements) = (vec![b'x'; name_bytes.into()], vec![0; count as usize]);
+    let name = vec![b'x'; name_bytes.into()];
+    let elements = vec![0; count as usize];
     [&name_bytes.to_be_bytes()[..], &name, &count.to_be_bytes(), &elements].concat()
 }
 

@@ -77,7 +77,8 @@ fn example<M: Message>(version: i16, random: &mut Random) -> Vec<u8> {
 }
 
 fn header(api: Api, version: i16) -> Vec<u8> {
-    let (mut out, header_version) = (Writer::default(), api.request_header_version(version));
+    let mut out = Writer::default();
+    let header_version = api.request_header_version(version);
     write_header((api as i16, version, 7), Some("me"), header_version, &mut out).unwrap();
     out.into_vec()
 }

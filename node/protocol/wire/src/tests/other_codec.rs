@@ -17,7 +17,8 @@ fn responses_are_kafka_protocols() {
 }
 
 fn compare(versions: impl Iterator<Item = Version>) {
-    let (mut random, mut compared) = (random(), 0);
+    let mut random = random();
+    let mut compared = 0;
     for version in versions {
         let Version { api, number, is_request, .. } = version;
         // kafka-protocol has only the responses of these two versions.
@@ -32,7 +33,8 @@ fn compare(versions: impl Iterator<Item = Version>) {
             assert!((version.decodes)(number, frame.clone()), "{api:?} {number}: {frame:?}");
             let Some(key) = key else { continue };
             let body = frame.slice(version.header.len()..);
-            let (mut rest, mut again) = (body.clone(), BytesMut::new());
+            let mut rest = body.clone();
+            let mut again = BytesMut::new();
             let result = if is_request {
                 RequestKind::decode(key, &mut rest, number)
                     .and_then(|it| it.encode(&mut again, number))

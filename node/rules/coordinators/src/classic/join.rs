@@ -205,7 +205,8 @@ impl ClassicGroup {
             State::Stable { .. }
                 if self.roster.vote() == self.protocol && !self.owes_rebalance(&old) =>
             {
-                let (generation, new_id) = (self.generation, new_id.clone());
+                let generation = self.generation;
+                let new_id = new_id.clone();
                 let old_id = old_id.clone();
                 let back =
                     Replacement { generation, instance, old_id, old, new_id, old_leader, version };

@@ -21,7 +21,8 @@ impl Draft<'_> {
         let topics: Vec<_> = group.counts.subscriptions.topics().filter_map(existing).collect();
         let size =
             topics.iter().map(|(_, topic)| topic.partitions as usize + group.members().len()).sum();
-        let (assignor, regexes) = (group.assignor(self.config), Arc::clone(&group.values.regexes));
+        let assignor = group.assignor(self.config);
+        let regexes = Arc::clone(&group.values.regexes);
         self.run_assignor(size, move |members| assign(members, assignor, &topics, &regexes));
     }
 }

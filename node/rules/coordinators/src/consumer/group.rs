@@ -65,7 +65,8 @@ impl GroupType for Consumer {
         server: &'a Config,
         cluster: &dyn Cluster,
     ) -> (Settings, &'a ConsumerConfig) {
-        let (own, server) = (cluster.group_config(id), &server.consumer);
+        let own = cluster.group_config(id);
+        let server = &server.consumer;
         let settings = Settings {
             session_timeout_ms: own.session_timeout_ms.unwrap_or(server.session_timeout_ms),
             heartbeat_interval_ms: own
@@ -168,8 +169,8 @@ impl ConsumerGroup {
 
     /// Sets or removes the topics of a regular expression.
     pub(super) fn put_regex(&mut self, regex: &Text, resolved: Option<Resolved>) {
-        let (regexes, subscriptions) =
-            (Arc::make_mut(&mut self.values.regexes), &mut self.counts.subscriptions);
+        let regexes = Arc::make_mut(&mut self.values.regexes);
+        let subscriptions = &mut self.counts.subscriptions;
         let previous = regexes.remove(regex);
         if let Some(resolved) = resolved {
             let topics = subscriptions.shared(resolved.topics);

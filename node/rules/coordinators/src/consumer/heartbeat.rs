@@ -43,7 +43,8 @@ impl Draft<'_> {
             }
             member.current.check_epoch(request.epoch, owned)?;
         }
-        let (before, assignor) = (self.member(&id).clone(), self.group.assignor(self.config));
+        let before = self.member(&id).clone();
+        let assignor = self.group.assignor(self.config);
         let subscription_changed = match updated(&before.metadata, request) {
             Some(metadata) => self.set_metadata(&id, metadata)?,
             None => false,

@@ -13,7 +13,8 @@ impl Draft<'_> {
         report: Report<'_, PartitionId>,
         subscription_changed: bool,
     ) {
-        let (member, target_epoch) = (self.member(id), self.group.epochs.assignment);
+        let member = self.member(id);
+        let target_epoch = self.group.epochs.assignment;
         let is_taken = |it: &PartitionId| self.is_owned_by_another(*it, &member.current);
         if !subscription_changed && member.is_at_rest(report, target_epoch, is_taken) {
             return;

@@ -164,7 +164,8 @@ impl<T: GroupType> Draft<'_, T> {
                 self.put(&id, Some(member));
             }
         }
-        (self.group.reserved, self.group.orphaned) = (0, BTreeSet::new());
+        self.group.reserved = 0;
+        self.group.orphaned = BTreeSet::new();
         self.group.epochs.assignment = epoch;
         self.group.epochs.assigned_at = self.now.wall;
     }

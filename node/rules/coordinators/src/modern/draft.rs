@@ -57,7 +57,8 @@ impl<T: GroupType> Previous<T> {
     /// Undoes the last change of `group`.
     pub fn restore(self, group: &mut ModernGroup<T>) {
         group.counts.restore(&group.values, &self.values);
-        (group.epochs, group.values) = (self.epochs, self.values);
+        group.epochs = self.epochs;
+        group.values = self.values;
         group.assigning = self.assigning;
         for (id, member) in self.members {
             group.put(&id, member);
@@ -78,7 +79,9 @@ impl<'a, T: GroupType> Draft<'a, T> {
             assigning: Weak::clone(&group.assigning),
             members: BTreeMap::new(),
         };
-        let (cluster, now, memory) = (step.cluster, step.now, &server.memory);
+        let cluster = step.cluster;
+        let now = step.now;
+        let memory = &server.memory;
         let (settings, config) = T::config(&group.id, server, cluster);
         Self {
             group,
@@ -184,14 +187,16 @@ impl<'a, T: GroupType> Draft<'a, T> {
 
     /// Removes members. Their partitions are free at once.
     pub fn remove(&mut self, ids: &[Text]) {
-        let (partitions, mut removed) = (self.group.partitions(), Vec::new());
+        let partitions = self.group.partitions();
+        let mut removed = Vec::new();
         for id in ids {
             removed.extend(self.group.members().get(id).cloned());
             self.put(id, None);
         }
         if !removed.is_empty() {
             if self.group.members().is_empty() {
-                (self.group.reserved, self.group.orphaned) = (0, BTreeSet::new());
+                self.group.reserved = 0;
+                self.group.orphaned = BTreeSet::new();
             } else {
                 self.group.reserved = partitions;
                 self.group.orphaned.extend(removed.iter().flat_map(Member::target).cloned());
@@ -211,7 +216,8 @@ impl<'a, T: GroupType> Draft<'a, T> {
 
     /// Restarts the session timeout of a member.
     pub fn hear_from(&mut self, id: &str) {
-        let (timeout_ms, now) = (self.settings.session_timeout_ms, self.now.clock);
+        let timeout_ms = self.settings.session_timeout_ms;
+        let now = self.now.clock;
         self.group.set_unlogged(id, |member| member.hear(timeout_ms, now));
     }
 }

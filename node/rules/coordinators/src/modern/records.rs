@@ -113,7 +113,8 @@ impl RecordTypes {
 impl<T: Format> Draft<'_, T> {
     /// The records of the change, in the order that Kafka's loader needs, and the values that undo it.
     pub fn finish(self) -> (Vec<Record>, Previous<T>) {
-        let (group, previous) = (&*self.group, self.previous);
+        let group = &*self.group;
+        let previous = self.previous;
         let [mut records, mut members, mut targets, mut currents] = [const { Vec::new() }; 4];
         for (id, old) in &previous.members {
             let (old, Some(new)) = (old.as_ref(), group.members().get(id)) else {
@@ -137,7 +138,9 @@ impl<T: Format> Draft<'_, T> {
                     .push(group.record(&Key::Current(id.clone()), &T::write_current(&new.current)));
             }
         }
-        let (own, old, new) = (T::own_records(group, &previous), &previous.epochs, &group.epochs);
+        let own = T::own_records(group, &previous);
+        let old = &previous.epochs;
+        let new = &group.epochs;
         records.extend(members.into_iter().chain(own.before_epoch));
         if (old.group, old.metadata_hash) != (new.group, new.metadata_hash) {
             records.push(group.record(&Key::Group, &T::write_group(group)));

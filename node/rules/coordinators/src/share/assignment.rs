@@ -14,7 +14,8 @@ impl Draft<'_> {
         if !self.is_target_due() {
             return;
         }
-        let (group, states) = (&*self.group, Arc::clone(&self.group.values.topics));
+        let group = &*self.group;
+        let states = Arc::clone(&self.group.values.topics);
         let existing = |name: &Text| Some((name.clone(), self.cluster.topic(name)?.id));
         let mut topics: Vec<_> = group.counts.subscriptions.topics().filter_map(existing).collect();
         topics.retain(|(_, id)| states.contains_key(id));
@@ -32,7 +33,8 @@ fn assign(
     let mut targets = alloc::vec![Partitions::new(); members.len()];
     for (name, topic) in topics {
         let partition = |index| PartitionId { topic: *topic, index };
-        let (mut positions, mut subscribers) = (Vec::new(), Vec::new());
+        let mut positions = Vec::new();
+        let mut subscribers = Vec::new();
         for (at, (_, member)) in members.iter().enumerate() {
             if member.metadata.topics.contains(name) {
                 let had = member

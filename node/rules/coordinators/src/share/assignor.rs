@@ -22,7 +22,8 @@ pub(super) fn assign(partitions: &BTreeSet<i32>, members: &[Subscriber]) -> Vec<
     }
     let sharing = members.len().div_ceil(partitions.len());
     let seats = sharing * partitions.len();
-    let (each, mut spare) = (seats / members.len(), seats % members.len());
+    let each = seats / members.len();
+    let mut spare = seats % members.len();
     let mut free: BTreeMap<i32, usize> = partitions.iter().map(|index| (*index, sharing)).collect();
     let mut keep = |member: &Subscriber, kept: &mut BTreeSet<i32>, most: usize| {
         for index in &member.previous {

@@ -48,13 +48,15 @@ impl Draft<'_> {
             || request.topics.is_some()
             || current.assigned != before.current.assigned;
         beat.assignment = must_tell.then(|| by_topic(current.assigned.keys()));
-        (beat.epoch, beat.interval_ms) = (current.epoch, self.settings.heartbeat_interval_ms);
+        beat.epoch = current.epoch;
+        beat.interval_ms = self.settings.heartbeat_interval_ms;
         Ok((beat, initialize))
     }
 
     /// The member that has sent the request.
     fn identify(&self, request: &ShareHeartbeat) -> Result<Member, Failure> {
-        let (id, statics) = (&request.member, &self.group.statics);
+        let id = &request.member;
+        let statics = &self.group.statics;
         let member = (statics.identify(self.group.members(), id, None))
             .map_err(|error| statics.stranger(error, &self.group.id, id, None))?;
         if request.epoch > JOIN_EPOCH {
@@ -105,7 +107,8 @@ impl Draft<'_> {
     /// Gives a member its target, without the topics that it has left since.
     fn reconcile(&mut self, request: &ShareHeartbeat, has_new_topics: bool) -> Arc<Current> {
         let id = &request.member;
-        let (member, epoch) = (&self.group.members()[id], self.group.epochs.assignment);
+        let member = &self.group.members()[id];
+        let epoch = self.group.epochs.assignment;
         let old = &member.current;
         if old.epoch == epoch && !has_new_topics {
             return Arc::clone(old);

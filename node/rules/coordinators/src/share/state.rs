@@ -39,7 +39,8 @@ impl Draft<'_> {
 
     /// Begins the initialization of the subscribed partitions that have no state.
     pub fn initialize_missing(&mut self) -> Option<Initialize> {
-        let (mut missing, none) = (Vec::new(), BTreeSet::new());
+        let mut missing = Vec::new();
+        let none = BTreeSet::new();
         for topic in
             self.group.counts.subscriptions.topics().filter_map(|name| self.cluster.topic(name))
         {
@@ -71,7 +72,8 @@ impl Draft<'_> {
         for (PartitionId { topic, index }, _) in &start_offsets {
             let Some(name) = cluster.topic_name(*topic) else { continue };
             let state = topics.entry(*topic).or_default();
-            (state.name, state.is_deleting) = (name, false);
+            state.name = name;
+            state.is_deleting = false;
             state.initializing.insert(*index);
         }
         self.raise_epoch();
@@ -80,7 +82,8 @@ impl Draft<'_> {
     }
 
     pub fn end_initialize(&mut self, done: &[PartitionId]) {
-        let (topics, mut has_new) = (self.topics(), false);
+        let topics = self.topics();
+        let mut has_new = false;
         for PartitionId { topic, index } in done {
             // A partition that is no longer listed was deleted meanwhile.
             if let Some(state) = topics.get_mut(topic)
@@ -103,7 +106,8 @@ impl Draft<'_> {
         only: Option<&BTreeSet<Uuid>>,
     ) -> Result<Vec<PartitionId>, Failure> {
         self.check_empty()?;
-        let (cluster, mut partitions) = (self.cluster, Vec::new());
+        let cluster = self.cluster;
+        let mut partitions = Vec::new();
         for (id, state) in self.topics() {
             if only.is_none_or(|only| only.contains(id)) {
                 let name = cluster.topic_name(*id).unwrap_or_else(|| state.name.clone());

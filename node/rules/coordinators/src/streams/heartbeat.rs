@@ -26,9 +26,12 @@ impl Draft<'_> {
     /// Handles a request that [`StreamsHeartbeat::check`] has accepted.
     pub fn heartbeat(&mut self, mut heartbeat: StreamsHeartbeat) -> Result<StreamsBeat, Failure> {
         let topology = heartbeat.request.topology.take();
-        let (request, owned) = (&heartbeat.request, heartbeat.owned());
-        let (id, instance) = (Text::from(&*request.member_id), request.instance_id.as_deref());
-        let (epoch, owned) = (request.member_epoch, owned.as_deref());
+        let request = &heartbeat.request;
+        let owned = heartbeat.owned();
+        let id = Text::from(&*request.member_id);
+        let instance = request.instance_id.as_deref();
+        let epoch = request.member_epoch;
+        let owned = owned.as_deref();
         let joins = epoch == JOIN_EPOCH;
         let mut changed = false;
         if joins {
@@ -121,8 +124,10 @@ impl Draft<'_> {
         stored: &Stored,
         changed: bool,
     ) -> Result<Arc<Configured>, Failure> {
-        let (values, epochs) = (&mut self.group.values, &mut self.group.epochs);
-        let (version, mut hash) = (Some(self.cluster.topics_version()), epochs.metadata_hash);
+        let values = &mut self.group.values;
+        let epochs = &mut self.group.epochs;
+        let version = Some(self.cluster.topics_version());
+        let mut hash = epochs.metadata_hash;
         if epochs.topics_version != version {
             hash = metadata_hash(stored.required.iter(), self.cluster);
             epochs.topics_version = version;
@@ -162,7 +167,8 @@ impl Draft<'_> {
     }
 
     fn reconcile(&mut self, id: &Text, report: Report<'_, Task>) {
-        let (member, target_epoch) = (self.member(id), self.group.epochs.assignment);
+        let member = self.member(id);
+        let target_epoch = self.group.epochs.assignment;
         let is_taken = |task: &Task| self.group.is_taken(task, member);
         if member.is_at_rest(report, target_epoch, is_taken) {
             return;
@@ -179,7 +185,8 @@ impl Draft<'_> {
         configured: &Configured,
         delay: Option<&str>,
     ) -> Vec<Status> {
-        let (own, current) = (member.metadata.topology_epoch, stored.topology.epoch);
+        let own = member.metadata.topology_epoch;
+        let current = stored.topology.epoch;
         let stale = (own < current).then(|| {
             StatusCode::StaleTopology.with(format!(
                 "The member's topology epoch {own} is behind the group's topology epoch {current}."

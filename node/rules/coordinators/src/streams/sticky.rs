@@ -233,7 +233,8 @@ impl<'a> Loads<'a> {
     /// Counts a task of `member`. Returns the member's process.
     fn add(&mut self, member: usize) -> usize {
         let number = self.members[member].process;
-        let (process, count) = (&mut self.processes[number], &mut self.counts[member]);
+        let process = &mut self.processes[number];
+        let count = &mut self.counts[member];
         self.ranked.remove(&(process.rank(), number));
         process.members.remove(&(*count, member));
         *count += 1;

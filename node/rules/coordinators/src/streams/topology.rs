@@ -69,7 +69,8 @@ pub(super) fn check(topology: &Topology) -> Result<(), Failure> {
         return invalid(format!("Topic names {name:.300} are not valid topic names."));
     }
     // Kafka Streams never reads a topic twice. Each reader would add all its partitions to the endpoints.
-    let (mut ids, mut inputs) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut inputs = BTreeSet::new();
     for subtopology in &topology.subtopologies {
         let id = &subtopology.subtopology_id;
         let is_within = |places: &[i16], len: usize| {
@@ -125,7 +126,8 @@ impl Stored {
                 *tags = UnknownTags::default();
             }
         }
-        let (mut places, mut readers) = (BTreeMap::new(), BTreeMap::new());
+        let mut places = BTreeMap::new();
+        let mut readers = BTreeMap::new();
         let mut required = BTreeSet::new();
         for (place, subtopology) in topology.subtopologies.iter().enumerate() {
             let id = Text::from(&*subtopology.subtopology_id);
@@ -195,7 +197,8 @@ impl Stored {
         }
         let mut missing = BTreeMap::new();
         for topic in all.iter().flat_map(|it| it.internal_topics()) {
-            let (name, partitions) = (&topic.name, counts.decided[&*topic.name]);
+            let name = &topic.name;
+            let partitions = counts.decided[&*topic.name];
             match counts.existing(name) {
                 None => _ = missing.insert(name, TopicInfo { partitions, ..topic.clone() }),
                 Some(found) if found == partitions => {}
@@ -247,7 +250,8 @@ impl<'a> PartitionCounts<'a> {
             ready.extend((!subtopology.source_topics.is_empty()).then_some(place));
         }
         ready.extend(self.decided.keys().flat_map(|name| &readers[name]));
-        let (mut visited, mut next) = (BTreeSet::new(), 0);
+        let mut visited = BTreeSet::new();
+        let mut next = 0;
         while let Some(&place) = ready.range(next..).next().or(ready.first()) {
             ready.remove(&place);
             visited.insert(place);

@@ -78,7 +78,8 @@ fn uniform_moves_the_fewest_partitions_among_equal_subscriptions() {
         let had: Vec<usize> =
             members.iter().map(|it| it.previous.iter().filter(exists).count()).collect();
         let total = counts.iter().sum::<i32>() as usize;
-        let (quota, extra) = (total / members.len(), total % members.len());
+        let quota = total / members.len();
+        let extra = total % members.len();
         let above = had.iter().filter(|had| **had > quota).count();
         let most = had.iter().map(|had| quota.min(*had)).sum::<usize>() + above.min(extra);
         assert_eq!(kept, most, "seed {seed}");

@@ -354,7 +354,8 @@ fn a_member_commits_with_any_epoch_in_which_it_owned_the_partition() {
         // KIP-1319: version 6 knows the error for member epochs.
         let old = if want == stale { Some(Error::IllegalGeneration) } else { want };
         for (version, want) in [(5, old), (6, want)] {
-            let (commit, producer) = (OffsetCommit { version, ..commit.clone() }, ProducerId(1));
+            let commit = OffsetCommit { version, ..commit.clone() };
+            let producer = ProducerId(1);
             let id = c.ask(Request::TxnCommit(TxnOffsetCommit { commit, producer, epoch: 0 }));
             assert_eq!(c.committed(id), want);
         }
@@ -487,7 +488,8 @@ fn the_topics_of_regular_expressions_count_against_the_limit_of_the_group() {
     use flowstone_coordinators::{Answer, GROUP_BYTES_MAX, Request, ResolvedRegex};
     let mut c = with_topic(1);
     c.beat(ConsumerHeartbeat { regex: Some(".*".into()), ..joining("a", &[]) }).unwrap();
-    let (records, topics) = (c.log.len(), ["x".repeat(GROUP_BYTES_MAX).into()].into());
+    let records = c.log.len();
+    let topics = ["x".repeat(GROUP_BYTES_MAX).into()].into();
     let resolved = ResolvedRegex { group: GROUP.into(), regex: ".*".into(), topics, version: 1 };
     let id = c.ask(Request::ResolveRegex(resolved));
     let Some(Answer::ResolveRegex(Err(failure))) = c.take(id) else { panic!("it was stored") };

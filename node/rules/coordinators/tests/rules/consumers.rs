@@ -85,7 +85,9 @@ impl Consumers for Coordinator {
     }
 
     fn resolve(&mut self, regex: &str, topics: &[&str]) {
-        let (group, regex, version) = (GROUP.into(), regex.into(), self.cluster.version);
+        let group = GROUP.into();
+        let regex = regex.into();
+        let version = self.cluster.version;
         self.ask(Request::ResolveRegex(ResolvedRegex {
             group,
             regex,

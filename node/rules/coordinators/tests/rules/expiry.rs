@@ -217,7 +217,8 @@ fn an_offset_of_a_topic_not_heard_of_yet_stays() {
 #[test]
 fn deleting_a_widely_read_topic_goes_in_steps() {
     let mut c = Coordinator::new();
-    let (groups, partitions) = (30, 1_000);
+    let groups = 30;
+    let partitions = 1_000;
     for group in 0..groups {
         let mut request = commit(&format!("g{group}"), "t", 1);
         request.topics[0].partitions = (0..partitions)

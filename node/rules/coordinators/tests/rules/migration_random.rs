@@ -108,7 +108,9 @@ impl History {
                 let instance = instance.map(Text::from);
                 Client::Consumer(Consumer::new(ConsumerHeartbeat { instance, ..join }).into())
             } else {
-                let (id, fresh, owned) = (Text::default(), self.started << 32, Vec::new());
+                let id = Text::default();
+                let fresh = self.started << 32;
+                let owned = Vec::new();
                 Client::Classic(Classic {
                     id,
                     instance,
@@ -168,7 +170,8 @@ impl Classic {
                 None => return,
                 Some(Answer::Join(Ok(joined))) => {
                     let assignments = assign(&joined, partitions);
-                    (self.id, self.generation) = (joined.member, joined.generation);
+                    self.id = joined.member;
+                    self.generation = joined.generation;
                     Ok(Next::Await(c.ask(sync(&self.id, self.generation, assignments))))
                 }
                 Some(Answer::Join(Err(refused))) if refused.error == Error::MemberIdRequired => {

@@ -138,7 +138,8 @@ impl World {
             }
             Phase::Joining(_) | Phase::Syncing(_) => {}
             Phase::Working => {
-                let (member, generation) = (client.member.clone(), client.generation);
+                let member = client.member.clone();
+                let generation = client.generation;
                 if whim == 1 {
                     self.c.leave(&[(&member, "")]);
                     let instance = self.clients[at].instance.take();
@@ -341,7 +342,8 @@ impl World {
 
     /// All is durable: a restart finds the group as it is, where it is at rest.
     fn check_replay(&mut self) {
-        let (offset, group) = (self.c.offset(GROUP, "t"), self.c.describe(GROUP));
+        let offset = self.c.offset(GROUP, "t");
+        let group = self.c.describe(GROUP);
         let mut again = self.c.reloaded(config());
         assert_eq!(again.offset(GROUP, "t"), offset);
         let replayed = again.describe(GROUP);

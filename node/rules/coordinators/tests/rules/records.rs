@@ -96,7 +96,9 @@ fn with_racks() -> Coordinator {
 #[test]
 fn consumer_groups_are_written_as_kafka_does() {
     let mut c = with_racks();
-    let (instance, rack, assignor) = (Some("i".into()), Some("r".into()), Some("range".into()));
+    let instance = Some("i".into());
+    let rack = Some("r".into());
+    let assignor = Some("range".into());
     c.beat(ConsumerHeartbeat { instance, rack, assignor, ..joining("m", &["t"]) }).unwrap();
     c.beat(ConsumerHeartbeat { regex: Some("u.*".into()), ..beat("m", 2) }).unwrap();
     c.resolve("u.*", &["u"]);
@@ -153,7 +155,8 @@ fn streams_groups_are_written_as_kafka_does_and_go_on_in_their_epoch() {
     let group = CopartitionGroup { repartition_source_topics: vec![0], ..Default::default() };
     topology[1].copartition_groups.push(group);
     let mut join = streams::joining("m", &topology);
-    (join.rack_id, join.client_tags) = (Some("r".into()), Some(tags));
+    join.rack_id = Some("r".into());
+    join.client_tags = Some(tags);
     join.user_endpoint = Some(Endpoint { host: "h".into(), port: 80, ..Endpoint::default() });
     let mut c = with_racks();
     c.cluster.streams.initial_rebalance_delay_ms = 0;

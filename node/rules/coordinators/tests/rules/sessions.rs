@@ -8,7 +8,8 @@ use std::time::Duration;
 /// Two members of generation 1, the first the leader, before any SyncGroup.
 fn joined() -> (Coordinator, Vec<flowstone_coordinators::Joined>) {
     let mut c = Coordinator::new();
-    let (a, b) = (c.ask(join("").old().request()), c.ask(join("").old().fresh(1).request()));
+    let a = c.ask(join("").old().request());
+    let b = c.ask(join("").old().fresh(1).request());
     c.pass(6_000);
     let members = vec![c.joined(a).unwrap(), c.joined(b).unwrap()];
     (c, members)

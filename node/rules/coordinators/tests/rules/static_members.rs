@@ -115,10 +115,8 @@ fn a_returning_static_member_that_changes_the_protocol_sets_off_a_rebalance() {
 #[test]
 fn a_static_member_that_returns_before_the_assignment_sets_off_a_rebalance() {
     let mut c = Coordinator::new();
-    let (a, b) = (
-        c.ask(join("").instance("i0").request()),
-        c.ask(join("").instance("i1").fresh(1).request()),
-    );
+    let a = c.ask(join("").instance("i0").request());
+    let b = c.ask(join("").instance("i1").fresh(1).request());
     c.pass(10_000);
     let (a, b) = (c.joined(a).unwrap(), c.joined(b).unwrap());
     let waiting = c.ask(sync(&b.member, 1, Vec::new()));
@@ -195,7 +193,8 @@ fn a_rebalance_overtakes_a_replacement() {
     c.prompt = false;
     let back = c.ask(join("").instance("i0").fresh(10).request());
     let other = c.ask(join(&members[1]).instance("i1").protocols(&["range", "x"]).request());
-    let (back, other) = (c.joined(back).unwrap(), c.joined(other).unwrap());
+    let back = c.joined(back).unwrap();
+    let other = c.joined(other).unwrap();
     assert_eq!((back.generation, other.generation), (2, 2));
     c.flush();
     assert_eq!(c.state(), "CompletingRebalance");

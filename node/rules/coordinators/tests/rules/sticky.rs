@@ -33,7 +33,8 @@ fn random_groups_are_complete_balanced_and_sticky() {
         let dice = &mut Random::new(seed);
         let set = |_| TaskSet { count: dice.below(9), is_stateful: dice.below(2) == 0 };
         let sets: Vec<_> = (0..3).map(set).collect();
-        let (standbys, mut processes) = (dice.below(3), 1);
+        let standbys = dice.below(3);
+        let mut processes = 1;
         let mut all = members(&[0]);
         for _ in 0..6 {
             let process = dice.below(processes + 1);

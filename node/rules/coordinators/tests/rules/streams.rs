@@ -63,7 +63,8 @@ pub fn joining(member: &str, subtopologies: &[Subtopology]) -> StreamsGroupHeart
 }
 
 pub fn request(request: StreamsGroupHeartbeatRequest) -> Request {
-    let (client_id, client_host) = ("c".into(), "/127.0.0.1".into());
+    let client_id = "c".into();
+    let client_host = "/127.0.0.1".into();
     Request::StreamsHeartbeat(StreamsHeartbeat { request, client_id, client_host }.into())
 }
 
@@ -123,7 +124,8 @@ impl Thread {
     fn obey(&mut self, StreamsBeat { response, .. }: &StreamsBeat) {
         self.epoch = response.member_epoch;
         if let (Some(active), Some(standby)) = (&response.active_tasks, &response.standby_tasks) {
-            (self.active, self.standby) = (active.clone(), standby.clone());
+            self.active.clone_from(active);
+            self.standby.clone_from(standby);
         }
     }
 }

@@ -91,7 +91,8 @@ fn an_older_epoch_commits_only_for_tasks_that_were_owned_since_then() {
     all.push(Thread::join(&mut c, member("b")));
     settle(&mut c, &mut all);
     let mut commit_as = |member: &str, generation, partition| {
-        let (member, version) = (member.into(), 9);
+        let member = member.into();
+        let version = 9;
         let mut commit = OffsetCommit { version, member, generation, ..commit(GROUP, "t", 1) };
         commit.topics[0].partitions[0].partition = partition;
         c.commit(commit)
@@ -190,7 +191,8 @@ fn limits_and_old_brokers_refuse_a_join() {
     let mut c = coordinator(1);
     c.cluster.outdated_broker = Some(NodeId(4));
     assert_eq!(ask(&mut c, member("a")).unwrap_err().error, Error::UnsupportedVersion);
-    (c.cluster.outdated_broker, c.cluster.streams.group_size_max) = (None, 1);
+    c.cluster.outdated_broker = None;
+    c.cluster.streams.group_size_max = 1;
     Thread::join(&mut c, member("a"));
     Thread::join(&mut c, member("a"));
     assert_eq!(ask(&mut c, member("b")).unwrap_err().error, Error::GroupMaxSizeReached);
@@ -204,7 +206,8 @@ fn limits_and_old_brokers_refuse_a_join() {
 #[test]
 fn random_members_never_share_a_task_and_the_log_equals_the_memory() {
     for seed in seeds(25) {
-        let (dice, mut c) = (&mut Random::new(seed), coordinator(5));
+        let dice = &mut Random::new(seed);
+        let mut c = coordinator(5);
         let mut all: Vec<Thread> = Vec::new();
         for step in 0..80 {
             let at = dice.below(all.len().max(1));
@@ -233,7 +236,8 @@ fn random_members_never_share_a_task_and_the_log_equals_the_memory() {
                 5 => c.cluster.streams.standby_replicas = dice.below(3) as i32,
                 _ => _ = all[at].beat(&mut c),
             }
-            let (mut running, mut stored) = (BTreeSet::new(), BTreeSet::new());
+            let mut running = BTreeSet::new();
+            let mut stored = BTreeSet::new();
             for thread in &all {
                 assert!(
                     tasks(&thread.active).into_iter().all(|it| running.insert(it)),

@@ -108,7 +108,8 @@ fn an_invalid_topology_leaves_no_group() {
 #[test]
 fn later_members_need_the_same_topology_or_an_older_epoch() {
     let mut c = with_topics(&[("t", 1), ("u", 1)]);
-    let (t, u) = (subtopology("0", &["t"], &[]), subtopology("1", &["u"], &[]));
+    let t = subtopology("0", &["t"], &[]);
+    let u = subtopology("1", &["u"], &[]);
     let mut join = |member: &str, epoch, topology: &[&Subtopology]| {
         let mut request = joining(member, &topology.iter().copied().cloned().collect::<Vec<_>>());
         request.topology.as_mut().unwrap().epoch = epoch;

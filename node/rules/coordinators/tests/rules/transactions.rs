@@ -155,7 +155,8 @@ enum Step {
 
 /// What compaction would keep: the last record that is not aborted or open. Each step commits its own position.
 fn expected(steps: &[Step]) -> (i64, bool) {
-    let (mut offset, mut unstable) = (-1, false);
+    let mut offset = -1;
+    let mut unstable = false;
     for (at, step) in steps.iter().enumerate() {
         match *step {
             Step::Plain => offset = at as i64,

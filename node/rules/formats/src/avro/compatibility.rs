@@ -188,7 +188,8 @@ impl<'a> Comparison<'a> {
 
     /// The next branch whose name does not rule it out.
     fn next_branch(&mut self, id: PairId, branches: &[TypeId]) -> Option<TypeId> {
-        let (reader, Pair { types, tried, .. }) = (self.reader, &mut self.pairs[id]);
+        let reader = self.reader;
+        let Pair { types, tried, .. } = &mut self.pairs[id];
         let index = self.unions.entry(types.0).or_insert_with(|| {
             let mut index = BTreeMap::<_, Vec<_>>::new();
             for &branch in branches {
@@ -272,7 +273,9 @@ impl<'a> Comparison<'a> {
 
     /// Lists the faults below a pair, depth first.
     fn explain(&mut self, root: PairId) -> Vec<Incompatibility> {
-        let (mut found, mut seen, mut path) = (Vec::new(), BTreeSet::from([root]), Vec::new());
+        let mut found = Vec::new();
+        let mut seen = BTreeSet::from([root]);
+        let mut path = Vec::new();
         let mut to_visit = Vec::new();
         let mut entered = self.pairs[root].cause.map(|_| (root, Place::default()));
         while found.len() < INCOMPATIBILITIES_MAX {
@@ -364,7 +367,8 @@ impl<'a> Comparison<'a> {
         mut place: Place<'a>,
     ) -> (&'static str, String, String) {
         let (reader, writer) = (&self.reader[types.0], &self.writer[types.1]);
-        let (own, other) = (reader.title(), writer.title());
+        let own = reader.title();
+        let other = writer.title();
         let cannot_read = format!("the reader's {own} cannot read the writer's {other}");
         let (kind, end, what) = match fault {
             Fault::Type => ("TYPE_MISMATCH", String::new(), cannot_read),

@@ -126,7 +126,8 @@ impl<'a> Refusal<'a> {
                 format!("the field {name} is missing, and its default does not fit its type")
             }
             Cause::Ambiguous(first, second) => {
-                let (first, second) = (schema[first].full_name(), schema[second].full_name());
+                let first = schema[first].full_name();
+                let second = schema[second].full_name();
                 format!(
                     "the value fits both {first} and {second}. Write it as {{\"{first}\": ...}}"
                 )
@@ -230,7 +231,8 @@ impl<'a, 'o> Encoder<'a, 'o> {
         items: impl ExactSizeIterator<Item = (Option<&'a str>, &'a Json)>,
         calls: usize,
     ) -> Encoded<'a> {
-        let (count, mut fit) = (if self.is_default { 1 } else { items.len() }, Fit::Exact);
+        let count = if self.is_default { 1 } else { items.len() };
+        let mut fit = Fit::Exact;
         for (at, (key, item)) in items.enumerate() {
             if at % count == 0 {
                 put_signed(self.out, count as i64);
@@ -260,7 +262,8 @@ impl<'a, 'o> Encoder<'a, 'o> {
             }
         }
         self.spend(fields.len())?;
-        let (values, mut fit) = (fields.values(members), Fit::Exact);
+        let values = fields.values(members);
+        let mut fit = Fit::Exact;
         // The names are checked first, so that a wrong branch fails before it is written.
         let is_missing = |it: &(&Field, &Option<_>)| it.1.is_none() && it.0.default.is_none();
         if let Some((field, _)) = fields.iter().zip(&values).find(is_missing) {
@@ -290,7 +293,8 @@ impl<'a, 'o> Encoder<'a, 'o> {
         json: &'a Json,
         calls: usize,
     ) -> Encoded<'a> {
-        let (schema, start) = (self.schema, self.out.len());
+        let schema = self.schema;
+        let start = self.out.len();
         let is_preferred = |id: TypeId, name: Option<&str>| {
             schema[id].record_name().is_some() && name.is_some_and(|it| is_called(&schema[id], it))
         };
@@ -300,7 +304,8 @@ impl<'a, 'o> Encoder<'a, 'o> {
             Json::Object(members) if members.len() == 1 && !self.is_default => members.first(),
             _ => None,
         };
-        let (mut best, mut rival) = (None::<((bool, Fit), TypeId, Vec<u8>)>, None);
+        let mut best = None::<((bool, Fit), TypeId, Vec<u8>)>;
+        let mut rival = None;
         let mut refusal = Refusal::from(Cause::Expected(id));
         for (index, &branch) in branches.iter().enumerate() {
             let is_preferred = is_preferred(branch, self.name);
@@ -411,7 +416,8 @@ impl<'a, 'o> Encoder<'a, 'o> {
         if self.is_default {
             return Some((number, Fit::Exact));
         }
-        let (wide, shortest) = (number.into(), number.to_string());
+        let wide = number.into();
+        let shortest = number.to_string();
         let digits = text.split(['e', 'E']).next()?;
         if wide.is_infinite() || wide == 0.0 && digits.contains(|it| matches!(it, '1'..='9')) {
             return None;

@@ -185,7 +185,8 @@ fn twos_complement(is_negative: bool, digits: &str) -> Option<Vec<u8>> {
         let mut carry = if is_negative { -digit } else { digit };
         for byte in &mut bytes {
             carry += i32::from(*byte) * 10;
-            (*byte, carry) = (carry as u8, carry >> 8);
+            *byte = carry as u8;
+            carry >>= 8;
         }
     }
     while let [.., 0..0x80, 0] | [.., 0x80..=0xff, 0xff] = bytes[..] {

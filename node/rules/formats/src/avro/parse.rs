@@ -43,7 +43,9 @@ impl Schema {
             let root = root.map_err(|why| InvalidSchema(format!("reference {name}: {why}")))?;
             schema.references.push(root);
         }
-        (schema.first_own, schema.mistake, names.may_move) = (schema.nodes.len(), None, false);
+        schema.first_own = schema.nodes.len();
+        schema.mistake = None;
+        names.may_move = false;
         schema.root = schema.add(text, &mut names).map_err(InvalidSchema)?;
         schema.nodes.shrink_to_fit();
         schema.heap_bytes += names.bytes;
@@ -359,7 +361,8 @@ fn heap_bytes(json: &Json) -> usize {
 
 /// Java's parser allows `//` and `/* */`. Spaces replace them, so that an error still has the right line.
 fn without_comments(mut rest: &str) -> String {
-    let (mut json, mut is_in_string) = (String::with_capacity(rest.len()), false);
+    let mut json = String::with_capacity(rest.len());
+    let mut is_in_string = false;
     while let Some(first) = rest.chars().next() {
         let comment_bytes = match rest.get(..2) {
             Some("//") if !is_in_string => Some(rest.find(['\n', '\r']).unwrap_or(rest.len())),

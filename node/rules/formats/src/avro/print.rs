@@ -23,7 +23,8 @@ impl Schema {
     }
 
     pub(crate) fn resolved(&self, form: Form) -> Option<String> {
-        let (is_defined, normalizes) = (vec![false; self.nodes.len()], form == Form::Normalized);
+        let is_defined = vec![false; self.nodes.len()];
+        let normalizes = form == Form::Normalized;
         let text =
             Printer { schema: self, is_defined, normalizes }.any(self.root, "", 0).to_string();
         Json::parse(&text).is_ok().then_some(text)

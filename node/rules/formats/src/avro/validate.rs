@@ -194,7 +194,9 @@ impl<'a, 'b> Walk<'a, 'b> {
     /// Unlike [`crate::varint::signed`], this refuses the bits that a reader would drop.
     #[inline]
     fn number<const BITS: u32>(&mut self, too_large: Fault) -> Result<i64, Fault> {
-        let (mut raw, mut shift, mut rest) = (0, 0, self.rest);
+        let mut raw = 0;
+        let mut shift = 0;
+        let mut rest = self.rest;
         loop {
             let byte = *rest.split_off_first().ok_or(Fault::End)?;
             if shift + 7 > BITS && byte >> (BITS - shift) != 0 {

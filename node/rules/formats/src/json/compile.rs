@@ -155,7 +155,8 @@ pub(super) fn compile(
 fn shorten_references(nodes: &mut [Option<Box<Node>>]) {
     let mut ends: Vec<Option<Id>> = vec![None; nodes.len()];
     for start in 0..nodes.len() {
-        let (mut chain, mut at) = (Vec::new(), start);
+        let mut chain = Vec::new();
+        let mut at = start;
         while ends[at].is_none()
             && let Some([Check::Ref(next)]) = nodes[at].as_ref().map(|it| &*it.checks)
         {
@@ -194,7 +195,8 @@ struct Compiler<'a> {
 
 impl<'a> Compiler<'a> {
     fn node(&mut self, schema: Value<'a>) -> Result<Node, String> {
-        (self.schema, self.draft) = (schema, self.resolver.draft(schema.id));
+        self.schema = schema;
+        self.draft = self.resolver.draft(schema.id);
         self.add((schema.as_bool() == Some(false)).then_some(Check::Never));
         // Up to draft 7, a `$ref` hides the keywords beside it.
         let is_hidden = self.draft <= Draft::V7 && schema.get("$ref").is_some();
@@ -326,7 +328,8 @@ impl<'a> Compiler<'a> {
             && self.schema.get("items").is_some_and(|it| it.kind() == Kind::Array);
         let (first, rest) =
             if is_tuple { ("items", "additionalItems") } else { ("prefixItems", "items") };
-        let (first, rest) = (self.list(first), self.subschema(rest));
+        let first = self.list(first);
+        let rest = self.subschema(rest);
         self.add(first.or(rest).map(|_| Check::Elements { first, rest }));
         self.subschema("additionalItems");
         if let Some(wanted) = self.subschema("contains") {
@@ -344,7 +347,9 @@ impl<'a> Compiler<'a> {
         self.add(all.map(Check::AllOf));
         let [condition, then, otherwise] = ["if", "then", "else"].map(|it| self.subschema(it));
         self.add(condition.map(|condition| Check::If { condition, then, otherwise }));
-        let (any, one, not) = (self.list("anyOf"), self.list("oneOf"), self.subschema("not"));
+        let any = self.list("anyOf");
+        let one = self.list("oneOf");
+        let not = self.subschema("not");
         self.checks.extend(
             [any.map(Check::AnyOf), one.map(Check::OneOf), not.map(Check::Not)]
                 .into_iter()

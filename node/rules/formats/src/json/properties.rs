@@ -26,7 +26,8 @@ impl Properties {
             required.into_iter().flat_map(Value::elements).filter_map(Value::as_str).collect();
         let members = named.into_iter().flat_map(|it| it.members().zip(it.name_hashes()));
         let all = members.map(|((name, schema), hash)| {
-            let (name, schema) = (name.text(), schema.id);
+            let name = name.text();
+            let schema = schema.id;
             Property { hash, name: name.into(), schema, is_required: names.contains(name) }
         });
         Self { all: all.collect(), required: required.map(|it| (it.id, names.len())) }

@@ -107,7 +107,8 @@ impl<'a> Resolver<'a> {
             uri_bytes: 0,
         };
         resolver.add_document(root, BASE.to_owned(), draft)?;
-        let (own, draft) = (resolver.owner(root), resolver.draft(root));
+        let own = resolver.owner(root);
+        let draft = resolver.draft(root);
         for (name, document) in references.iter().rev().copied().chain(meta.map(|it| ("meta:", it)))
         {
             resolver.targets.entry(name.to_owned()).or_insert(document);
@@ -136,7 +137,8 @@ impl<'a> Resolver<'a> {
                 .filter(|(_, it)| it.id <= id)
                 .max_by_key(|(_, it)| it.id)
         {
-            (pointer, value) = (pointer + "/" + &name, child);
+            pointer = pointer + "/" + &name;
+            value = child;
         }
         pointer
     }

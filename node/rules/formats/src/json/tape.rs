@@ -94,7 +94,8 @@ impl<'a> Tape<'a> {
         let text = str::from_utf8(bytes)
             .map_err(|why| Malformed { at: why.valid_up_to(), expected: Some("UTF-8") })?;
         let usual = (text.len() / 4).min(1024);
-        let (tokens, children) = (Vec::with_capacity(usual), Vec::with_capacity(usual));
+        let tokens = Vec::with_capacity(usual);
+        let children = Vec::with_capacity(usual);
         let mut lists = Lists { tokens, children, unescaped: String::new() };
         Parser::parse(text, 0, &mut lists)?;
         Ok(Self { text: text.into(), lists })
@@ -215,7 +216,8 @@ impl<'a> Value<'a> {
 
     /// The name, as this tape has it, and the value of a member.
     pub(crate) fn member(self, name: &str) -> Option<(Self, Self)> {
-        let (children, name) = (self.children(Kind::Object), name.as_bytes());
+        let children = self.children(Kind::Object);
+        let name = name.as_bytes();
         let name_of = |it: &Child| self.tape.at(it.name).bytes();
         let child = find_member(children, (hash_of(name), name), |it| it.name_hash, name_of)?;
         Some((self.tape.at(child.name), self.tape.at(child.value)))
@@ -330,7 +332,8 @@ impl<'a> Parser<'a> {
 
     #[inline]
     fn value(&mut self, depth: usize) -> Result<Id, Malformed> {
-        let (first, start) = (self.after_blanks(), self.at);
+        let first = self.after_blanks();
+        let start = self.at;
         let (kind, word) = match first {
             Some(b'"') => return self.string(),
             Some(b'[' | b'{') if depth == DEPTH_MAX => {
@@ -351,7 +354,8 @@ impl<'a> Parser<'a> {
     }
 
     fn container(&mut self, kind: Kind, end: u8, depth: usize) -> Result<Id, Malformed> {
-        let (id, first) = (self.push(Token::new(kind, 0, 0)), self.open.len());
+        let id = self.push(Token::new(kind, 0, 0));
+        let first = self.open.len();
         self.at += 1;
         let mut has_more = !self.skips_mark(end);
         while has_more {
@@ -370,7 +374,8 @@ impl<'a> Parser<'a> {
             self.lists.children.extend_from_slice(&self.open[first..]);
         }
         self.open.truncate(first);
-        let (end, token) = (self.lists.children.len(), &mut self.lists.tokens[id as usize]);
+        let end = self.lists.children.len();
+        let token = &mut self.lists.tokens[id as usize];
         (token.start, token.end) = (start as u32, end as u32);
         Ok(id)
     }
@@ -451,7 +456,8 @@ impl<'a> Parser<'a> {
             }
             let character = self.escape().ok_or_else(|| self.expected("a valid escape"))?;
             self.lists.unescaped.push(character);
-            (start, self.at) = (self.at, plain_text_end(self.text.as_bytes(), self.at));
+            start = self.at;
+            self.at = plain_text_end(self.text.as_bytes(), self.at);
         }
     }
 

@@ -258,7 +258,8 @@ impl<'a> Validator<'a> {
     }
 
     fn is_unique(&mut self, array: Value<'_>) -> Checked<'a, bool> {
-        let (mut keys, mut ranges) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut ranges = Vec::new();
         for element in array.elements() {
             let start = keys.len();
             self.pay(4 + element.write_key(&mut keys))?;
@@ -374,7 +375,8 @@ impl<'a> Validator<'a> {
         if array.kind() != Kind::Array {
             return Ok(());
         }
-        let (evaluates, mut count) = (self.schema.at(wanted).draft() == Draft::V2020, 0);
+        let evaluates = self.schema.at(wanted).draft() == Draft::V2020;
+        let mut count = 0;
         for (at, element) in array.elements().enumerate() {
             let fits = self.attempt(wanted, element, &mut [])?.is_none();
             mark(seen, at, fits && evaluates);
@@ -410,7 +412,8 @@ impl<'a> Validator<'a> {
         value: Value<'_>,
         seen: &mut [bool],
     ) -> Checked<'a> {
-        let (mut fitting, mut furthest) = (0, None::<Violation<'a>>);
+        let mut fitting = 0;
+        let mut furthest = None::<Violation<'a>>;
         for branch in self.schema.tape.at(all).elements() {
             match self.attempt(branch.id, value, seen)? {
                 None if keyword == "anyOf" && seen.is_empty() => return Ok(()),

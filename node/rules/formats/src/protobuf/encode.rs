@@ -80,7 +80,8 @@ impl<'a> Encoder<'a> {
         members: impl Iterator<Item = &'j (String, Json)>,
         out: &mut Vec<u8>,
     ) -> Result<(), String> {
-        let (mut fields, mut oneofs) = (BTreeMap::new(), BTreeSet::new());
+        let mut fields = BTreeMap::new();
+        let mut oneofs = BTreeSet::new();
         for (name, json) in members {
             let Some(field) = self.types.member("", message, name) else {
                 return Err(format!("{} has no field {name}", &message.full_name[1..]));

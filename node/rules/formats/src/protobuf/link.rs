@@ -76,7 +76,8 @@ impl<'a> Linker<'a> {
             linker.extend(source, &scope, extend)?;
         }
         if let Some(file) = files.last() {
-            let (source, scope) = (Source { file, is_last: true }, file.scope());
+            let source = Source { file, is_last: true };
+            let scope = file.scope();
             for method in file.services.iter().flat_map(|it| &it.methods) {
                 for (_, name) in &method.types {
                     linker.resolve(source, &scope, name, &method.name);
@@ -121,7 +122,8 @@ impl<'a> Linker<'a> {
             let mut values: Vec<_> =
                 declared.values.iter().map(|it| (it.0, it.1.clone())).collect();
             values.sort_by_key(|it| it.0);
-            let (by_name, is_closed) = (order(&values, |it| &it.1), source.file.is_proto2());
+            let by_name = order(&values, |it| &it.1);
+            let is_closed = source.file.is_proto2();
             self.types.enums.push(Enum { full_name, values, by_name, is_closed });
         }
         self.extends.extend(inner.extends.iter().map(|it| (source, scope.to_owned(), it)));

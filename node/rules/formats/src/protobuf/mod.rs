@@ -212,7 +212,9 @@ impl Schema {
         let Declared::Message(id) = types.resolve(&full_name[..*package_bytes], name) else {
             return Err(unknown());
         };
-        let (wanted, mut indexes, mut siblings) = (types.message(id), Vec::new(), types.top());
+        let wanted = types.message(id);
+        let mut indexes = Vec::new();
+        let mut siblings = types.top();
         loop {
             let leads_to_it = |outer: &Id| {
                 let rest = wanted.full_name.strip_prefix(&types.message(*outer).full_name);

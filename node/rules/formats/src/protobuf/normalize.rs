@@ -12,7 +12,8 @@ use super::tree::{
 use super::types::Types;
 
 pub(super) fn normalize(file: &mut File, types: &Types) {
-    let (normalizer, scope) = (Normalizer { types, is_proto2: file.is_proto2() }, file.scope());
+    let normalizer = Normalizer { types, is_proto2: file.is_proto2() };
+    let scope = file.scope();
     if normalizer.is_proto2 {
         file.syntax.clear();
     }

@@ -105,7 +105,8 @@ impl Parser<'_> {
                 message.reserved.push(self.ranges(NUMBER_MAX)?);
                 self.tokens.expect(";")?;
             } else if self.tokens.takes("extensions") {
-                let (ranges, options) = (self.ranges(NUMBER_MAX)?, self.bracketed_options()?);
+                let ranges = self.ranges(NUMBER_MAX)?;
+                let options = self.bracketed_options()?;
                 if ranges.len() > RANGES_WITH_OPTIONS_MAX && !options.settings.is_empty() {
                     let why = format!("has options for more than {RANGES_WITH_OPTIONS_MAX} ranges");
                     return self.tokens.error(&why);
@@ -126,7 +127,8 @@ impl Parser<'_> {
     }
 
     fn oneof(&mut self, message: &mut Message) -> Result<(), String> {
-        let (name, mut options) = (self.name()?, Options::default());
+        let name = self.name()?;
+        let mut options = Options::default();
         self.tokens.expect("{")?;
         while self.has_statement() {
             if !self.option(&mut options)? {
@@ -160,7 +162,8 @@ impl Parser<'_> {
             }
             field.type_name.clone_from(&field.name);
             field.name.make_ascii_lowercase();
-            (field.type_number, field.body) = (GROUP, Some(inner.messages.len()));
+            field.type_number = GROUP;
+            field.body = Some(inner.messages.len());
             let body = self.message(field.type_name.clone())?;
             inner.messages.push(Message { role: Role::Group, ..body });
             return Ok(field);
@@ -218,9 +221,11 @@ impl Parser<'_> {
                 continue;
             }
             self.tokens.expect("rpc")?;
-            let (name, request) = (self.name()?, self.parameter()?);
+            let name = self.name()?;
+            let request = self.parameter()?;
             self.tokens.expect("returns")?;
-            let (types, mut options) = ([request, self.parameter()?], Options::default());
+            let types = [request, self.parameter()?];
+            let mut options = Options::default();
             let has_body = self.tokens.takes("{");
             while has_body && self.has_statement() {
                 if !self.option(&mut options)? {
@@ -296,7 +301,8 @@ impl Parser<'_> {
             return Ok(Value::Word(format!("{sign}{}", self.tokens.word()?)));
         };
         self.descend()?;
-        let (mut members, mut places) = (Vec::<(String, Value)>::new(), BTreeMap::new());
+        let mut members = Vec::<(String, Value)>::new();
+        let mut places = BTreeMap::new();
         while !self.tokens.takes(end) {
             let name = self.member_name()?;
             self.tokens.takes(":");

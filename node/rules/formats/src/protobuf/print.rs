@@ -56,7 +56,8 @@ impl<'a> Siblings<'a> {
             self.next += 1;
         }
         (is_last || self.next <= self.count).then(|| {
-            (self.next, self.count) = (self.next + 1, self.count + 1);
+            self.next += 1;
+            self.count += 1;
             &self.all[self.next - 1]
         })
     }
@@ -97,8 +98,9 @@ impl Printer {
         self.reserved(&message.reserved, NUMBER_MAX);
         self.option_section(&message.options);
         let mut siblings = Siblings::new(&message.inner);
-        let (mut plain, mut groups, mut oneofs) =
-            (Vec::new(), Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut plain = Vec::new();
+        let mut groups = Vec::new();
+        let mut oneofs = BTreeMap::<_, Vec<_>>::new();
         for field in &message.fields {
             match (field.oneof, field.body.map(|at| siblings.all[at].role)) {
                 (Some(at), _) => oneofs.entry(at).or_default().push(field),

@@ -105,7 +105,8 @@ impl Reader {
             _ if self.is_proto3 && !is_optional => Label::Absent,
             _ => Label::Optional,
         };
-        let (name, mut options) = (field.name(1)?, field.options(8));
+        let name = field.name(1)?;
+        let mut options = field.options(8);
         if let Some(default) = field.all(7).last().filter(|_| !self.is_proto3) {
             let value = match type_name {
                 "string" => Some(Value::Text(default.to_vec())),
@@ -120,7 +121,8 @@ impl Reader {
         if let Some(json) = field.all(10).last().filter(|it| *it != camel_case(&name).as_bytes()) {
             options.push("json_name", Value::Text(json.to_vec()));
         }
-        let (type_name, number) = (type_name.to_owned(), field.integer(3) as i32);
+        let type_name = type_name.to_owned();
+        let number = field.integer(3) as i32;
         Some(Field { label, type_name, type_number, name, number, options, oneof, body: None })
     }
 }

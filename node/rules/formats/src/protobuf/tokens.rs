@@ -78,7 +78,8 @@ impl<'a> Tokens<'a> {
         }
         let mut bytes = Vec::new();
         while self.is_at_string() {
-            let (quote, rest) = (self.rest.as_bytes()[0], &self.rest.as_bytes()[1..]);
+            let quote = self.rest.as_bytes()[0];
+            let rest = &self.rest.as_bytes()[1..];
             let mut is_escaped = false;
             let end = rest.iter().position(|byte| {
                 let is_end = !is_escaped && *byte == quote;

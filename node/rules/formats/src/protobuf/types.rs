@@ -301,7 +301,8 @@ impl Types {
 
     /// The message or the enum with this full name.
     pub fn named(&self, full_name: &str) -> Option<Declared> {
-        let (word, bit) = (full_name.len() / 64, full_name.len() % 64);
+        let word = full_name.len() / 64;
+        let bit = full_name.len() % 64;
         let may_exist = self.name_lengths.get(word).is_some_and(|it| it & (1 << bit) != 0);
         may_exist
             .then(|| self.names.get(full_name).copied())
@@ -320,7 +321,8 @@ impl Types {
             let inner = |id, index: &usize| list(&self.message(id).nested).get(*index).copied();
             others.iter().try_fold(top, inner).filter(|id| !self.message(*id).is_entry)
         };
-        let (with, without) = (follow(|it| &it.all), follow(|it| &it.without_entries));
+        let with = follow(|it| &it.all);
+        let without = follow(|it| &it.without_entries);
         with.into_iter().chain(without.filter(|_| with != without))
     }
 

@@ -52,7 +52,8 @@ impl Walker<'_> {
         let mut seen_count = 0;
         while !bytes.is_empty() || group.is_some() {
             let Some(tag) = varint(bytes) else { return refuse(TRUNCATED) };
-            let (number, wire_type) = (tag >> 3, (tag & 7) as u8);
+            let number = tag >> 3;
+            let wire_type = (tag & 7) as u8;
             if wire_type == GROUP_END && group == Some(number) {
                 break;
             }

@@ -16,7 +16,8 @@ const FILE_NAME: &str = "default";
 
 pub(super) fn write(mut file: File, types: &Types) -> Vec<u8> {
     options::for_each(&mut file, types, options::encode);
-    let (writer, scope) = (Writer { types, is_proto2: file.is_proto2() }, file.scope());
+    let writer = Writer { types, is_proto2: file.is_proto2() };
+    let scope = file.scope();
     let mut out = named(FILE_NAME);
     if !file.package.is_empty() {
         put_bytes(&mut out, 2, &file.package);
@@ -81,7 +82,8 @@ impl Writer<'_> {
             names.chain(message.oneofs.iter().map(|it| &it.0)).cloned().collect();
         let mut oneof_count = message.oneofs.len();
         for field in &message.fields {
-            let (mut bytes, mut oneof) = (self.field(field, scope), field.oneof);
+            let mut bytes = self.field(field, scope);
+            let mut oneof = field.oneof;
             // An optional field of proto3 is alone in a `oneof`, whose name must be new.
             if self.is_proto3_optional(field) {
                 let mut name = format!("_{}", field.name.strip_prefix('_').unwrap_or(&field.name));

@@ -31,7 +31,9 @@ impl Silence {
     /// The broker has fetched or answered at this time.
     pub fn heard(&mut self, at: Instant) {
         if at > self.heard {
-            (self.heard, self.awaited_since, self.hearing) = (at, None, Hearing::Fine);
+            self.heard = at;
+            self.awaited_since = None;
+            self.hearing = Hearing::Fine;
         }
     }
 

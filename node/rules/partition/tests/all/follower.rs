@@ -98,7 +98,8 @@ fn a_follower_that_waits_for_space_gives_up_what_the_leader_has_deleted() {
 #[test]
 fn a_follower_that_waits_for_space_adopts_the_high_watermark_of_a_leader_that_it_has_fetched_from()
 {
-    let (mut sut, mut effects) = (Sut::following(), Vec::new());
+    let mut sut = Sut::following();
+    let mut effects = Vec::new();
     sut.fetched(&sut.position(), &batches(10, 15, 7));
     sut.replica.batches_appended(Offset(15), LeaderEpoch(5), &mut effects);
     sut.replica.stalled(&mut effects);
@@ -113,7 +114,8 @@ fn a_follower_that_waits_for_space_adopts_the_high_watermark_of_a_leader_that_it
 
 #[test]
 fn a_follower_that_refuses_records_for_lack_of_space_fetches_only_once_it_has_space() {
-    let (mut sut, mut effects) = (Sut::following(), Vec::new());
+    let mut sut = Sut::following();
+    let mut effects = Vec::new();
     let pause = Duration::from_secs(1);
     sut.fetched(&sut.position(), &batches(10, 15, 7));
     sut.replica.append_failed(sut.now);
@@ -126,7 +128,8 @@ fn a_follower_that_refuses_records_for_lack_of_space_fetches_only_once_it_has_sp
 
 #[test]
 fn a_former_leader_that_waits_for_space_drops_the_batches_that_wait() {
-    let (mut sut, mut effects) = (Sut::leading(&[1, 2, 3]), Vec::new());
+    let mut sut = Sut::leading(&[1, 2, 3]);
+    let mut effects = Vec::new();
     sut.append_undurably(12);
     sut.apply(&told(2, 6, 21, &[1, 2, 3], &[2, 3]));
     let range = LeaderRange { start: Offset(0), end: Offset(30) };
@@ -323,14 +326,15 @@ fn out_of_range_asks_for_the_leaders_range() {
         (3, 30, vec![Effect::Fetch]),
     ] {
         let mut sut = Sut::following();
-        let (asked, mut effects) = (sut.position(), Vec::new());
+        let asked = sut.position();
+        let mut effects = Vec::new();
         let out_of_range = FetchError::OffsetOutOfRange;
         sut.replica.fetch_failed(&asked, out_of_range, sut.now, &mut effects);
         assert_eq!(effects, [Effect::AskLeaderRange(LeaderEpoch(5))]);
         sut.replica.fetch_failed(&asked, out_of_range, sut.now, &mut effects);
         assert_eq!(effects.len(), 1, "asked once");
-        let (range, mut effects) =
-            (LeaderRange { start: Offset(start), end: Offset(end) }, Vec::new());
+        let range = LeaderRange { start: Offset(start), end: Offset(end) };
+        let mut effects = Vec::new();
         sut.replica.leader_range(LeaderEpoch(4), range, &mut effects);
         assert_eq!(effects, [], "an answer of another epoch");
         sut.replica.leader_range(LeaderEpoch(5), range, &mut effects);
@@ -487,8 +491,11 @@ fn a_compacted_log_is_copied_whole_from_a_leader_that_lacks_its_records() {
 /// KIP-405: the follower continues behind the remote records. A later truncation into them must not raise its log start.
 #[test]
 fn a_follower_skips_tiered_records_and_never_ends_among_them() {
-    let (mut sut, mut effects) = (Sut::following(), Vec::new());
-    let (asked, (log_start, base)) = (sut.position(), (Offset(2), Offset(50)));
+    let mut sut = Sut::following();
+    let mut effects = Vec::new();
+    let asked = sut.position();
+    let log_start = Offset(2);
+    let base = Offset(50);
     sut.replica.skip_tiered(asked.leader_epoch, log_start, base, &mut effects);
     assert!(effects.is_empty(), "it has not asked");
     sut.replica.fetch_failed(
@@ -588,7 +595,8 @@ fn batches_of_a_later_epoch_only_are_none() {
 #[test]
 fn a_fenced_follower_waits_for_metadata() {
     let mut sut = Sut::following();
-    let (asked, mut effects) = (sut.position(), Vec::new());
+    let asked = sut.position();
+    let mut effects = Vec::new();
     let fenced = FetchError::FencedLeaderEpoch;
     sut.replica.fetch_failed(&asked, fenced, sut.now, &mut effects);
     assert_eq!(sut.fetching(), Fetching::Fenced);

@@ -81,7 +81,8 @@ fn no_follower_lags_behind_a_log_without_records() {
 
 #[test]
 fn a_follower_tells_its_leader_what_retention_has_deleted() {
-    let (mut sut, mut effects) = (Sut::following(), Vec::new());
+    let mut sut = Sut::following();
+    let mut effects = Vec::new();
     sut.replica.records_deleted(Offset(3), &mut effects);
     assert_eq!(effects, [Effect::Fetch]);
     assert_eq!(sut.replica.fetch_position().unwrap().log_start, Offset(3));

@@ -64,7 +64,8 @@ fn following_with_a_producer() -> Sut {
 
 /// The new leader answers a fetch without records.
 fn hear(sut: &mut Sut, high_watermark: i64, diverging: Option<EpochEnd>) -> Effects {
-    let (high_watermark, log_start) = (Offset(high_watermark), Offset(0));
+    let high_watermark = Offset(high_watermark);
+    let log_start = Offset(0);
     let expired = Expired::Untold { has_old_gaps: false };
     let answer = Fetched { diverging, high_watermark, log_start, expired, batches: None };
     sut.fetched(&sut.position(), &answer)
@@ -116,7 +117,8 @@ fn a_leader_answers_once_everything_is_replicated_and_acknowledged() {
 
 #[test]
 fn an_idle_leader_answers_at_once_and_only_for_its_epoch() {
-    let (mut sut, mut effects) = (Sut::leading(ALL), Vec::new());
+    let mut sut = Sut::leading(ALL);
+    let mut effects = Vec::new();
     sut.replica.hand_over(LeaderEpoch(4), HandOverRequest::default(), sut.now, &mut effects);
     assert_eq!(answer(&effects), None);
     assert_eq!(answer(&ask(&mut sut)), Some((vec![2, 3], false)));
@@ -318,7 +320,8 @@ fn without_an_answer_the_leader_goes_on_and_acks_1_waits_for_the_followers() {
 
 #[test]
 fn a_leader_leaves_a_slow_disk_once_its_followers_have_every_record() {
-    let (mut sut, mut effects) = (leading(), Vec::new());
+    let mut sut = leading();
+    let mut effects = Vec::new();
     assert!(!prepare(&mut sut));
     assert!(sut.replica.is_handing_over());
     sut.replica.cancel_step_down(&mut effects);
@@ -368,7 +371,8 @@ fn a_leader_that_has_taken_acks_0_stays_on_a_slow_disk_until_another_has_led() {
 
 #[test]
 fn a_leader_that_has_stepped_down_ignores_older_metadata() {
-    let (mut sut, mut effects) = (leading(), Vec::new());
+    let mut sut = leading();
+    let mut effects = Vec::new();
     sut.wait(Acks::All, 11, 7);
     sut.replica.stepped_down(EPOCH, &Cache(&sut.epochs, Offset(11)), &mut effects);
     assert_eq!(acks(&effects), [(7, Err(NotCommitted::NotLeader))]);

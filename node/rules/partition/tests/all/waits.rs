@@ -95,7 +95,8 @@ fn each_waits_for_its_own_move() {
 fn a_deadline_ends_a_wait() {
     let mut sut = alone();
     sut.append_undurably(15);
-    let (soon, later) = (Duration::from_secs(1), Duration::from_secs(2));
+    let soon = Duration::from_secs(1);
+    let later = Duration::from_secs(2);
     sut.wait_until(12, sut.now.after(later), 1);
     sut.wait_until(13, sut.now.after(soon), 2);
     let deadline = sut.now.after(soon);

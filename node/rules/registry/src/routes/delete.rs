@@ -11,12 +11,14 @@ use crate::table::Version;
 
 impl Deciding<'_> {
     pub fn delete_version(&self, number: i32) -> Step<Decision> {
-        let (subject, is_permanent) = (&*self.call.subject, self.call.query.is("permanent"));
+        let subject = &*self.call.subject;
+        let is_permanent = self.call.query.is("permanent");
         self.require(Delete, subject)?;
         self.work(0)?;
         let version = self.table.version(subject, number);
         let version = version.ok_or_else(|| self.not_found(version_not_found(number), true))?;
-        let (number, id) = (version.number, version.schema.id);
+        let number = version.number;
+        let id = version.schema.id;
         let what = format!("Subject '{subject}' Version {number}");
         if version.is_deleted && !is_permanent {
             return Err(soft_deleted(code::VERSION_SOFT_DELETED, &what).into());
@@ -42,13 +44,14 @@ impl Deciding<'_> {
     }
 
     pub fn delete_subject(&self) -> Step<Decision> {
-        let (subject, is_permanent) = (&*self.call.subject, self.call.query.is("permanent"));
+        let subject = &*self.call.subject;
+        let is_permanent = self.call.query.is("permanent");
         self.require(Delete, subject)?;
         self.work(0)?;
         let versions = self.table.versions(subject);
         let highest = versions.back().ok_or_else(|| ApiError::subject_not_found(subject))?.number;
-        let (what, is_live) =
-            (format!("Subject '{subject}'"), self.table.live(subject).next().is_some());
+        let what = format!("Subject '{subject}'");
+        let is_live = self.table.live(subject).next().is_some();
         if !is_live && !is_permanent {
             return Err(soft_deleted(code::SUBJECT_SOFT_DELETED, &what).into());
         }

@@ -26,7 +26,8 @@ impl<'a> Deciding<'a> {
 
     pub fn list_schemas(&self) -> Step<Decision> {
         let subjects = self.readable(self.subjects_with_prefix(&self.call.subject)?, |it| it.0)?;
-        let (shows, is_latest_only) = (self.shown(), self.call.query.is("latestOnly"));
+        let shows = self.shown();
+        let is_latest_only = self.call.query.is("latestOnly");
         let all = subjects.into_iter().flat_map(|(subject, versions)| {
             let latest = versions.iter().rposition(|it| shows(it.is_deleted));
             let first = latest.filter(|_| is_latest_only).unwrap_or(0);
@@ -49,9 +50,11 @@ impl<'a> Deciding<'a> {
     }
 
     pub fn list_versions(&self) -> Step<Decision> {
-        let (subject, query) = (&self.call.subject, &self.call.query);
+        let subject = &self.call.subject;
+        let query = &self.call.query;
         self.require(Describe, subject)?;
-        let (versions, shows) = (self.versions(subject)?, self.shown());
+        let versions = self.versions(subject)?;
+        let shows = self.shown();
         if !versions.iter().any(|it| shows(true) || !it.is_deleted) {
             return Err(ApiError::subject_not_found(subject).into());
         }
@@ -67,7 +70,8 @@ impl<'a> Deciding<'a> {
             subject: &'a str,
             version: u32,
         }
-        let (shows, mut holders) = (self.shown(), Vec::new());
+        let shows = self.shown();
+        let mut holders = Vec::new();
         for subject in self.find_id(id)?.1.holders(id) {
             let mut versions = self.versions(subject)?.iter();
             let newest = versions.rfind(|it| it.schema.id == id && shows(it.is_deleted));
@@ -92,7 +96,8 @@ impl<'a> Deciding<'a> {
     pub fn list_referrers(&self, number: i32) -> Step<Decision> {
         self.require(Describe, &self.call.subject)?;
         let (subject, version) = self.find_version(number, true)?;
-        let (shows, mut referrers) = (self.shown(), Vec::new());
+        let shows = self.shown();
+        let mut referrers = Vec::new();
         for (referrer, it) in self.table.referrers(&subject, version.number) {
             self.step(1)?;
             referrers.extend(shows(it.is_deleted).then_some((&**referrer, it.schema.id)));
@@ -136,7 +141,8 @@ impl<'a> Deciding<'a> {
 
     /// Whether the call shows an entry that is soft-deleted, or one that is not.
     fn shown(&self) -> impl Fn(bool) -> bool + use<> {
-        let (only, also) = (self.call.query.is("deletedOnly"), self.call.query.is("deleted"));
+        let only = self.call.query.is("deletedOnly");
+        let also = self.call.query.is("deleted");
         move |is_deleted| if is_deleted { only || also } else { !only }
     }
 

@@ -135,7 +135,8 @@ impl<'a> Deciding<'a> {
         let sources = Sources::of(self.table, candidate.text, &candidate.references)?;
         self.work(sources.bytes)?;
         let schema = sources.compile(candidate.format)?;
-        let (text, lookup_text) = (schema.text(candidate.form), schema.lookup_text());
+        let text = schema.text(candidate.form);
+        let lookup_text = schema.lookup_text();
         Ok(candidate.parsed.get_or_init(|| Parsed {
             schema,
             bytes: sources.bytes,

@@ -68,7 +68,8 @@ impl<'a> Deciding<'a> {
 
     /// The first readable schemas with a GUID, each with its context. There is at least one.
     pub fn find_guid(&self, guid: u128, count_max: usize) -> Step<Vec<(&'a str, &'a Arc<Stored>)>> {
-        let (mut found, mut questions) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut questions = Vec::new();
         // A hidden schema looks like an unknown one. Otherwise a user could test guesses of its text.
         let mut refusal = Stop::from(ApiError::schema_not_found());
         for (name, context) in &self.table.contexts {
@@ -121,7 +122,8 @@ impl<'a> Deciding<'a> {
     }
 
     pub fn get_with_metadata(&self) -> Step<Decision> {
-        let (subject, query) = (&self.call.subject, &self.call.query);
+        let subject = &self.call.subject;
+        let query = &self.call.query;
         self.require(Describe, subject)?;
         let wanted: Vec<_> = query.all("key").zip(query.all("value")).collect();
         let may_be_deleted = query.is("deleted");

@@ -252,7 +252,8 @@ impl Deciding<'_> {
     }
 
     fn records_for(&self, mut version: Version) -> Step<Vec<Record>> {
-        let (subject, origin) = (&*self.call.subject, self.situation.origin);
+        let subject = &*self.call.subject;
+        let origin = self.situation.origin;
         let mut records = Vec::new();
         if !self.table.knows(origin) {
             records.push(record::used_ids(self.table.used_ids_now(origin)));
@@ -285,7 +286,8 @@ impl Deciding<'_> {
         // An import may bring a soft-deleted version back.
         let old = self.table.version(subject, version.number as i32);
         if let Some(old) = old {
-            (version.offset, version.unused) = (old.offset, old.unused.clone());
+            version.offset = old.offset;
+            version.unused.clone_from(&old.unused);
         }
         records.push(record::version(subject, &version, is_duplicate && old.is_some()));
         // Karapace forgets the config of a subject with its last version.

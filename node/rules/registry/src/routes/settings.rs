@@ -92,7 +92,8 @@ impl Deciding<'_> {
         } else {
             Vec::new()
         };
-        let (setting, is_permanent) = (Some(mode.name().to_owned()), !records.is_empty());
+        let setting = Some(mode.name().to_owned());
+        let is_permanent = !records.is_empty();
         records.push(record::mode(scope, mode));
         self.write(
             mode_response(mode),

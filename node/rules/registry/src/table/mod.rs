@@ -226,7 +226,8 @@ impl Table {
 }
 
 pub fn has_prefix(subject: &str, prefix: &str) -> bool {
-    let ((context, name), (wanted, start)) = (subject::split(subject), subject::split(prefix));
+    let (context, name) = subject::split(subject);
+    let (wanted, start) = subject::split(prefix);
     (wanted == ALL_CONTEXTS || wanted == context) && name.starts_with(start)
 }
 

@@ -122,7 +122,8 @@ impl Table {
     }
 
     fn put(&mut self, subject: &Arc<str>, mut version: Version) {
-        let (id, number) = (version.schema.id, version.number);
+        let id = version.schema.id;
+        let number = version.number;
         // A rewrite keeps its schema, so that the compiled schema stays valid.
         let known = self.context_of(subject).schemas.get(&id).cloned();
         if let Some(known) = known.filter(|it| it.is_copy_of(&version.schema)) {
@@ -170,7 +171,8 @@ impl Table {
         }
         self.relink(subject, number);
 
-        let (id, context) = (version.schema.id, self.context_mut(subject::context(subject)));
+        let id = version.schema.id;
+        let context = self.context_mut(subject::context(subject));
         let holder = (id, subject.clone());
         let count = context.holders.get_mut(&holder).expect("each version is counted");
         *count -= 1;

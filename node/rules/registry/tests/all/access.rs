@@ -78,7 +78,8 @@ fn a_reader_sees_its_subjects_and_what_they_refer_to() {
     it.check("GET /subjects/middle/versions/1/referencedby => [3]");
     assert!(!it.message("DELETE /subjects/middle", &Value::Null).contains("secret"));
 
-    (it.permissions, it.accepts_unknown_properties) = (None, true);
+    it.permissions = None;
+    it.accepts_unknown_properties = true;
     let guid = it.ask("GET /schemas/ids/4")["guid"].take();
     let request = format!("GET /schemas/guids/{}", guid.as_str().unwrap());
     it.permissions = Some(vec!["Describe orders"]);
@@ -110,7 +111,8 @@ fn a_writer_cannot_pass_by_other_permissions() {
     let mut it = Registry::new();
     it.register("t", &plus(avro("salary"), json!({"metadata": {"properties": {"a": "b"}}})));
     it.set("/config/t", "compatibility", "FULL");
-    (it.permissions, it.accepts_unknown_properties) = (Some(vec!["Write t"]), true);
+    it.permissions = Some(vec!["Write t"]);
+    it.accepts_unknown_properties = true;
     assert!(!it.message("POST /subjects/t/versions", &avro("b?")).contains("salary"));
     assert_eq!(it.register("t", &json!({"metadata": {}})), "error 40301");
     assert_eq!(it.with("POST /subjects/t/versions?force=true", &avro("b")), "error 40301");

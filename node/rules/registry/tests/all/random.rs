@@ -16,7 +16,8 @@ fn seeds(count: u64) -> impl Iterator<Item = u64> {
 
 /// A request and its body.
 fn draw(random: &mut Random) -> (String, Value) {
-    let (subject, version) = (random.pick(&SUBJECTS), random.between(1, 4));
+    let subject = random.pick(&SUBJECTS);
+    let version = random.between(1, 4);
     let permanent = random.one_in(2);
     let mut schema = avro(random.pick::<&str>(&["a", "a b?", "a c?", "d?", "e?"]));
     if random.one_in(5) {
@@ -56,7 +57,8 @@ fn answers(registry: &mut Registry) -> Vec<Value> {
         SUBJECTS.iter().flat_map(|it| [format!("GET /config/{it}"), format!("GET /mode/{it}")]),
     );
     for it in all.as_array().unwrap() {
-        let (subject, id) = (it["subject"].as_str().unwrap(), &it["id"]);
+        let subject = it["subject"].as_str().unwrap();
+        let id = &it["id"];
         requests.push(format!("GET /subjects/{subject}/versions/{}/referencedby", it["version"]));
         requests.push(format!("GET /schemas/ids/{id}?subject={subject}&fetchMaxId=true"));
         requests.push(format!("GET /schemas/guids/{}/ids", it["guid"].as_str().unwrap()));
@@ -70,7 +72,8 @@ fn answers(registry: &mut Registry) -> Vec<Value> {
 fn any_compaction_replays_to_the_same_answers_and_no_id_is_given_twice() {
     let mut writes = 0;
     for seed in seeds(25) {
-        let (mut random, mut it) = (Random::new(seed), Registry::new());
+        let mut random = Random::new(seed);
+        let mut it = Registry::new();
         let mut given = BTreeMap::new();
         for _ in 0..100 {
             let (request, body) = draw(&mut random);
@@ -132,7 +135,8 @@ fn damage(random: &mut Random, bytes: &[u8]) -> Vec<u8> {
 #[test]
 fn damaged_requests_and_records_get_an_answer() {
     for seed in seeds(25) {
-        let (mut random, mut it) = (Random::new(seed), Registry::new());
+        let mut random = Random::new(seed);
+        let mut it = Registry::new();
         for _ in 0..200 {
             let (request, body) = draw(&mut random);
             let (method, target) = request.split_once(' ').unwrap();

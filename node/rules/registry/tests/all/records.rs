@@ -71,7 +71,8 @@ fn a_copy_skips_the_ids_that_it_may_have_lost() {
         assert_eq!(copy.register(":.lost:s", &avro("c")), first);
         first
     };
-    let (one, other) = (next_ids(&source, 2), next_ids(&source, 3));
+    let one = next_ids(&source, 2);
+    let other = next_ids(&source, 3);
     assert!(one.min(other) > 1_000_000 && one.abs_diff(other) > 100_000, "{one} {other}");
 
     let mut foreign = Registry::new();

@@ -96,7 +96,8 @@ fn a_known_schema_needs_no_write_and_no_compilation() {
     let mut it = Registry::new();
     it.register("s", &avro("a"));
     it.set("/mode", "mode", "READONLY");
-    (it.writer, it.memory_bytes_max) = (Writer::NotOwner("not the owner".into()), 0);
+    it.writer = Writer::NotOwner("not the owner".into());
+    it.memory_bytes_max = 0;
     for request in ["POST /subjects/s/versions", "POST /subjects/s?normalize=true"] {
         assert_eq!(it.with(request, &avro("a"))["id"], 1);
         assert!(it.was_quick && it.survives_without_leader && it.batches == 0);

@@ -9,7 +9,8 @@ use crate::harness::{Registry, avro, referring, text};
 #[test]
 fn the_table_takes_less_than_three_times_its_texts() {
     for versions in [1, 10] {
-        let (mut source, mut text_bytes) = (Registry::new(), 0);
+        let mut source = Registry::new();
+        let mut text_bytes = 0;
         for id in 0..3000 {
             let text = text(&format!(
                 "amount count customer quantity price region total_amount_in_cents f{id}"
@@ -43,7 +44,8 @@ fn the_table_takes_less_than_three_times_its_texts() {
 
 #[test]
 fn a_long_subject_is_checked_whole_and_deleted_in_batches() {
-    let (mut it, subject) = (Registry::new(), "s".repeat(1000));
+    let mut it = Registry::new();
+    let subject = "s".repeat(1000);
     for version in 1..=1000 {
         let fields = if version == 1 { "a".to_owned() } else { format!("a? f{version}?") };
         it.store(&subject, version, version, &text(&fields), json!({}));

@@ -111,7 +111,8 @@ fn null_passes_and_a_header_may_have_the_id() {
 
 #[test]
 fn the_strategy_names_the_subject() {
-    let (message_a, message_b) = (b"\0\0\0\0\x03\0", b"\0\0\0\0\x03\x02\x02\x0a\x01x");
+    let message_a = b"\0\0\0\0\x03\0";
+    let message_b = b"\0\0\0\0\x03\x02\x02\x0a\x01x";
     let values = [GOOD, message_a, message_b];
     let by = |value_strategy| verdict(Validation { value_strategy, ..REFUSE }, &values).1;
     assert_eq!(by(SubjectNameStrategy::Topic), [1, 2]);

@@ -155,7 +155,8 @@ fn the_pruned_log_loads_the_same() {
 
 #[test]
 fn only_new_share_partitions_are_refused_for_memory() {
-    let (mut c, memory) = (Coordinator::default(), StateMemory::new(10_000));
+    let mut c = Coordinator::default();
+    let memory = StateMemory::new(10_000);
     c.core.finish_loading(memory.clone());
     let initialize = || Operation::Initialize { state_epoch: 1, start_offset: 0 };
     assert_eq!((0..100).find_map(|index| c.ask(index, initialize()).err()), Some(Error::Full));

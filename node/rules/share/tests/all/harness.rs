@@ -69,7 +69,8 @@ pub struct Coordinator {
 impl Coordinator {
     fn turn<T>(&mut self, act: impl FnOnce(&mut ShareStates, &mut Turn<'_>) -> T) -> T {
         let config = Config { updates_per_snapshot: 2, prune_interval: Duration::from_mins(5) };
-        let (now, exists) = (Now { clock: at(0), wall: Timestamp(1_000) }, !self.is_topic_deleted);
+        let now = Now { clock: at(0), wall: Timestamp(1_000) };
+        let exists = !self.is_topic_deleted;
         act(&mut self.core, &mut Turn { now, config, log: &mut self.log, exists: &|_| exists })
     }
 

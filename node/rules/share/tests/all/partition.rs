@@ -44,7 +44,8 @@ fn ack(
 
 #[test]
 fn whole_batches_are_acquired_unless_the_limit_is_strict() {
-    let (mut sut, log) = (SharePartition::load(3, &[]), log(10, 5));
+    let mut sut = SharePartition::load(3, &[]);
+    let log = log(10, 5);
     assert_eq!(fetch(&mut sut, &log, ANNA, 8), [(3..20, 1)]);
     assert_eq!(
         fetch_as(&mut sut, &log, Ask { holder: BEN, records_max: 4, is_strict: true }),
@@ -55,7 +56,8 @@ fn whole_batches_are_acquired_unless_the_limit_is_strict() {
 
 #[test]
 fn the_start_offset_limits_the_records_in_flight() {
-    let (mut sut, log) = (SharePartition::load(0, &[]), log(30, 9));
+    let mut sut = SharePartition::load(0, &[]);
+    let log = log(30, 9);
     assert_eq!(fetch(&mut sut, &log, ANNA, 500), [(0..120, 1)]);
     ack(&mut sut, ANNA, 1..120, AckType::Accept).unwrap();
     assert_eq!(sut.next_offset(&LIMITS), None);
@@ -70,7 +72,8 @@ fn the_start_offset_limits_the_records_in_flight() {
 
 #[test]
 fn acknowledgements_take_effect_together_or_not_at_all() {
-    let (mut sut, log) = (SharePartition::load(0, &[]), log(10, 2));
+    let mut sut = SharePartition::load(0, &[]);
+    let log = log(10, 2);
     fetch(&mut sut, &log, ANNA, 10);
     fetch(&mut sut, &log, BEN, 10);
     assert_eq!(ack(&mut sut, ANNA, 5..11, AckType::Accept), Err(AckError::NotAcquired));
@@ -103,7 +106,8 @@ fn malformed_acknowledgements_are_refused() {
 
 #[test]
 fn a_lock_expires_unless_it_is_renewed() {
-    let (mut sut, log) = (SharePartition::load(0, &[]), log(10, 1));
+    let mut sut = SharePartition::load(0, &[]);
+    let log = log(10, 1);
     fetch(&mut sut, &log, ANNA, 10);
     ack(&mut sut, ANNA, 0..4, AckType::Renew).unwrap();
     let renewal = Acknowledgements::read([(4, 4, &[4][..])], true).unwrap();
@@ -120,8 +124,10 @@ fn a_lock_expires_unless_it_is_renewed() {
 /// KAFKA-19972: the end of a session counts as a delivery, and only the record that crashes its consumers is lost.
 #[test]
 fn a_record_that_crashes_consumers_takes_no_other_with_it() {
-    let (mut sut, log) = (SharePartition::load(0, &[]), log(40, 1));
-    let (mut accepted, mut crashes) = (0, 0);
+    let mut sut = SharePartition::load(0, &[]);
+    let log = log(40, 1);
+    let mut accepted = 0;
+    let mut crashes = 0;
     while sut.start_offset() < 40 {
         let acquired = fetch(&mut sut, &log, ANNA, 500);
         if acquired.iter().any(|(offsets, _)| offsets.contains(&17)) {
@@ -153,7 +159,8 @@ fn stored_ranges_need_not_match_the_batches() {
 
 #[test]
 fn deleted_records_are_not_delivered_and_may_still_be_acknowledged() {
-    let (mut sut, log) = (SharePartition::load(0, &[]), log(10, 3));
+    let mut sut = SharePartition::load(0, &[]);
+    let log = log(10, 3);
     fetch(&mut sut, &log, ANNA, 10);
     sut.follow_log_start(5);
     ack(&mut sut, ANNA, 0..10, AckType::Release).unwrap();
@@ -164,7 +171,8 @@ fn deleted_records_are_not_delivered_and_may_still_be_acknowledged() {
 
 #[test]
 fn records_at_the_delivery_limit_are_reported_once() {
-    let (mut sut, log) = (SharePartition::load(0, &[batch(0, 3, 0, 4)]), log(5, 1));
+    let mut sut = SharePartition::load(0, &[batch(0, 3, 0, 4)]);
+    let log = log(5, 1);
     for holder in [ANNA, ANNA, ANNA, BEN, BEN] {
         fetch(&mut sut, &log, holder, 1);
     }

@@ -42,7 +42,9 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let (mut random, mut log, mut end) = (Random::new(seed), Vec::new(), 0);
+        let mut random = Random::new(seed);
+        let mut log = Vec::new();
+        let mut end = 0;
         for _ in 0..40 {
             let first = end + if random.one_in(8) { random.between(1, 300) as i64 } else { 0 };
             end = first + random.between(1, 20) as i64;

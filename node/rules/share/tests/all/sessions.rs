@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 #[test]
 fn a_session_follows_its_epochs_and_partitions() {
-    let (mut sessions, who) =
-        (Sessions::default(), SessionKey { group: "g".into(), member: "m".into() });
+    let mut sessions = Sessions::default();
+    let who = SessionKey { group: "g".into(), member: "m".into() };
     let set = |indexes: std::ops::Range<i32>| -> BTreeSet<_> {
         indexes.map(|at| key(at).partition).collect()
     };

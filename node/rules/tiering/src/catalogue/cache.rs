@@ -51,7 +51,8 @@ impl Catalogue {
         {
             return None;
         }
-        let (mut entries, mut span_max) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut span_max = 0;
         while let Some(start) = numbers.next() {
             let mut next = || numbers.next();
             let id = Uuid((u128::from(next()? as u64) << 64) | u128::from(next()? as u64));
@@ -66,7 +67,8 @@ impl Catalogue {
                     .collect::<Option<_>>()?,
             };
             span_max = (summary.end.0 - start).max(span_max);
-            let (stored_bytes, summary) = (summary.stored_bytes, Some(summary));
+            let stored_bytes = summary.stored_bytes;
+            let summary = Some(summary);
             let entry = Entry { summary, parts: [true; 3], stored_bytes, ..Entry::default() };
             entries.push((SegmentId { start: Offset(start), id }, entry));
         }

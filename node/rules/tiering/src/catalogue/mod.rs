@@ -215,7 +215,8 @@ impl Catalogue {
     pub fn listed(&mut self, bases: Range<Offset>, objects: &[Listed], now: Timestamp) {
         let ids = first_at(bases.start)..first_at(bases.end);
         for (_, entry) in self.entries.range_mut(ids.clone()) {
-            (entry.parts, entry.stored_bytes) = ([false; 3], 0);
+            entry.parts = [false; 3];
+            entry.stored_bytes = 0;
         }
         if bases.end == ranges::END {
             self.markers.retain(|it| {
@@ -240,7 +241,8 @@ impl Catalogue {
         let mut gone = Vec::new();
         for (id, entry) in self.entries.range_mut(ids) {
             let age = now.0.saturating_sub(entry.modified.0);
-            (entry.listed_in, entry.is_unreadable) = (Some(self.round), false);
+            entry.listed_in = Some(self.round);
+            entry.is_unreadable = false;
             entry.is_new &= !entry.is_complete() && age < LISTED_WITHIN_MS;
             entry.verdict.take_if(|it| matches!(it, Verdict::Unusable(at) if now.0.saturating_sub(at.0) > UNUSABLE_FOR_MS));
             entry.is_abandoned |= age > ABANDONED_AFTER_MS;
@@ -260,7 +262,8 @@ impl Catalogue {
             self.unsaved += 1;
         }
         self.epoch_bytes -= entry.epoch_bytes();
-        (entry.is_unreadable, entry.summary) = (summary.is_none(), summary);
+        entry.is_unreadable = summary.is_none();
+        entry.summary = summary;
         self.epoch_bytes += entry.epoch_bytes();
     }
 

@@ -75,7 +75,8 @@ impl Harness {
 
     fn turn(&mut self, act: impl FnOnce(&mut Transactions, &mut Turn<'_>)) {
         let mut effects = Vec::new();
-        let (now, config) = (self.now, self.config);
+        let now = self.now;
+        let config = self.config;
         act(&mut self.core, &mut Turn { now, config, log: &mut self.log, effects: &mut effects });
         self.perform(effects);
     }
@@ -105,7 +106,8 @@ impl Harness {
         for record in &self.log.records {
             loading.replay(&record.key, record.value.as_deref()).unwrap();
         }
-        let (end, memory) = (self.end(), self.memory.clone());
+        let end = self.end();
+        let memory = self.memory.clone();
         self.turn(|core, turn| *core = loading.finish(end, memory, turn));
     }
 

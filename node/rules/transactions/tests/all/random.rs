@@ -15,7 +15,9 @@ fn memory_equals_the_log_epochs_grow_and_every_transaction_ends() {
         sut.config.expiration_ms = i32::MAX;
         sut.fail_over();
         let version = if sut.config.level == 2 && below(2) == 0 { V2 } else { V1 };
-        let (mut known, mut sent, mut newest) = (vec![first], Vec::new(), first);
+        let mut known = vec![first];
+        let mut sent = Vec::new();
+        let mut newest = first;
         for _ in 0..100 {
             let who = known[known.len() - 1 - (below(8) / 6) as usize % known.len()];
             match below(12) {

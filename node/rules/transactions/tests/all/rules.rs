@@ -225,8 +225,8 @@ fn known_ids_go_on_when_new_ones_are_refused() {
         assert_eq!(refused, Some(Error::Full));
         assert!(ask(&mut sut, "other", init(None)).is_ok(), "other applications have room");
         assert!(ask(&mut sut, &format!("{prefix}-0"), add(known, &[0], V1)).is_ok());
-        let (ids, before) =
-            (sut.core.len(), std::mem::replace(&mut sut.memory, StateMemory::new(64 << 10)));
+        let ids = sut.core.len();
+        let before = std::mem::replace(&mut sut.memory, StateMemory::new(64 << 10));
         let bytes = before.usage().bytes;
         sut.fail_over();
         assert_eq!(

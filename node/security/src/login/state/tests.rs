@@ -42,7 +42,8 @@ fn logins() -> Arc<Logins> {
 }
 
 fn scram(nodes: Option<NodesUser>) -> Method {
-    let (mechanism, secret_key) = (scram::Mechanism::Sha512, SecretKey::new("key"));
+    let mechanism = scram::Mechanism::Sha512;
+    let secret_key = SecretKey::new("key");
     Method::Scram(Box::new(Scram { mechanism, nodes, secret_key, decoys: LastDecoys::default() }))
 }
 
@@ -145,14 +146,16 @@ fn the_salt_of_an_unknown_user_depends_on_the_cluster_and_on_no_password() {
         let Step::Challenge(_, challenge) = step else { panic!("a challenge is next") };
         String::from_utf8(challenge).unwrap().split_once(",s=").unwrap().1.to_owned()
     };
-    let (method, mut image) = (scram(None), image());
+    let method = scram(None);
+    let mut image = image();
     let before = salt(&method, &image, "a");
     assert_ne!(salt(&scram(None), &image, "b"), before);
     let mut anna = (**image.scram.values().next().unwrap()).clone();
     anna.server_key = vec![7; 64].into();
     image.apply(anna.clone().into(), &mut Delta::default()).unwrap();
     assert_eq!(salt(&method, &image, "a"), before);
-    let (mechanism, decoys) = (scram::Mechanism::Sha512, LastDecoys::default());
+    let mechanism = scram::Mechanism::Sha512;
+    let decoys = LastDecoys::default();
     let keyless =
         Method::Scram(Box::new(Scram { mechanism, nodes: None, secret_key: None, decoys }));
     let of_cluster_id = salt(&keyless, &image, "a");
@@ -265,7 +268,8 @@ fn controllers_know_the_user_of_the_nodes_by_their_configuration_too() {
         let Ok(Step::Done(_, message)) = exchange.take(&answer, &users) else { return false };
         account.take(awaited, &message).expect("the server knows the password").is_none()
     };
-    let (empty, known) = (Image::default(), image());
+    let empty = Image::default();
+    let known = image();
     assert!(logs_in("anna", "own", &empty) && !logs_in("anna", "scram secret", &empty));
     assert!(logs_in("anna", "own", &known) && logs_in("anna", "scram secret", &known));
     assert!(!logs_in("anna", "wrong", &known) && !logs_in("ben", "own", &known));

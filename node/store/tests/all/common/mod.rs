@@ -82,7 +82,8 @@ pub fn live_in<F: Future<Output = ()> + 'static>(
     life: impl Fn(Control, MachineId) -> F + 'static,
 ) {
     let world = World::new(seed);
-    let (control, machine) = (world.control(), world.machine("node"));
+    let control = world.control();
+    let machine = world.machine("node");
     live_on(&world, machine, move || life(control.clone(), machine));
 }
 
@@ -236,7 +237,8 @@ pub async fn file_bytes(dir: &Path, part: &str) -> u64 {
 
 /// Everything in the log, read as a consumer would; checks that it is whole batches in order.
 pub async fn read_all(log: &Log, bytes_max: usize) -> Vec<u8> {
-    let (mut all, mut next) = (Vec::new(), log.log_start());
+    let mut all = Vec::new();
+    let mut next = log.log_start();
     loop {
         let out = log.read(next, Offset(i64::MAX), bytes_max, true).await.unwrap();
         if out.bytes == 0 {

@@ -40,7 +40,8 @@ pub fn grown(image: &mut Image, delta: &mut Delta, count: usize, draw: &mut Draw
 
 /// An image at `version`, of `count` records.
 pub fn image(version: MetadataVersion, count: usize, draw: &mut Draw) -> Image {
-    let (mut image, mut delta) = (Image::default(), Delta::default());
+    let mut image = Image::default();
+    let mut delta = Delta::default();
     let level = FeatureLevelRecord {
         name: flowstone_metadata::features::METADATA_VERSION.into(),
         feature_level: version.0,
@@ -97,7 +98,8 @@ fn narrowed(mut record: MetadataRecord, image: &Image, draw: &mut Draw) -> Metad
         R::FenceBrokerRecord(r) => (r.id, r.epoch) = (broker, epoch),
         R::UnfenceBrokerRecord(r) => (r.id, r.epoch) = (broker, epoch),
         R::BrokerRegistrationChangeRecord(r) => {
-            (r.broker_id, r.broker_epoch) = (broker, epoch);
+            r.broker_id = broker;
+            r.broker_epoch = epoch;
             r.fenced = r.fenced.signum();
             r.in_controlled_shutdown &= 1;
         }
@@ -107,13 +109,16 @@ fn narrowed(mut record: MetadataRecord, image: &Image, draw: &mut Draw) -> Metad
         R::RemoveTopicRecord(r) => r.topic_id = topic,
         R::ClearElrRecord(r) => r.topic_name = draw.name(),
         R::PartitionRecord(r) => {
-            (r.topic_id, r.partition_id) = (topic, count);
+            r.topic_id = topic;
+            r.partition_id = count;
             r.directories = directories(r.replicas.len());
             r.leader_recovery_state &= 1;
-            (r.leader_epoch, r.partition_epoch) = (broker, 0);
+            r.leader_epoch = broker;
+            r.partition_epoch = 0;
         }
         R::PartitionChangeRecord(r) => {
-            (r.topic_id, r.partition_id) = (topic, index);
+            r.topic_id = topic;
+            r.partition_id = index;
             let held = image.topics.partition(PartitionId { topic, index });
             let replicas = r.replicas.as_ref().map(Vec::len);
             let replicas = replicas.or(held.map(|partition| partition.replicas.len())).unwrap_or(0);
@@ -122,7 +127,8 @@ fn narrowed(mut record: MetadataRecord, image: &Image, draw: &mut Draw) -> Metad
         }
         R::ConfigRecord(r) => {
             r.resource_type = [2, 4, 16, 32][draw.below(4) as usize];
-            (r.resource_name, r.name) = (draw.name(), draw.name());
+            r.resource_name = draw.name();
+            r.name = draw.name();
         }
         R::FeatureLevelRecord(r) => (r.name, r.feature_level) = (draw.name(), r.feature_level & 3),
         R::ClientQuotaRecord(r) => {
@@ -134,10 +140,12 @@ fn narrowed(mut record: MetadataRecord, image: &Image, draw: &mut Draw) -> Metad
         R::AccessControlEntryRecord(r) => r.id = topic,
         R::RemoveAccessControlEntryRecord(r) => r.id = topic,
         R::UserScramCredentialRecord(r) => {
-            (r.mechanism, r.name) = (1 + (r.mechanism & 1), draw.name());
+            r.mechanism = 1 + (r.mechanism & 1);
+            r.name = draw.name();
         }
         R::RemoveUserScramCredentialRecord(r) => {
-            (r.mechanism, r.name) = (1 + (r.mechanism & 1), draw.name());
+            r.mechanism = 1 + (r.mechanism & 1);
+            r.name = draw.name();
         }
         R::DelegationTokenRecord(r) => r.token_id = draw.name(),
         R::RemoveDelegationTokenRecord(r) => r.token_id = draw.name(),

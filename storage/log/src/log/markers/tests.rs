@@ -96,7 +96,8 @@ fn a_marker_voids_verifications() {
 #[test]
 fn a_marker_of_version_2_spares_the_verification_of_the_next_transaction() {
     let mut log = log();
-    let (old, next) = (begin(&mut log, v2(1, 0, 0)), begin(&mut log, v2(1, 1, 0)));
+    let old = begin(&mut log, v2(1, 0, 0));
+    let next = begin(&mut log, v2(1, 1, 0));
     end(&mut log, commit_v2(1, 1)).unwrap();
     assert!(!log.producers.confirm(old.unwrap()));
     assert!(log.producers.confirm(next.unwrap()));
@@ -106,8 +107,10 @@ fn a_marker_of_version_2_spares_the_verification_of_the_next_transaction() {
 #[test]
 fn a_refused_verification_is_forgotten_unless_another_answer_has_confirmed_it() {
     let mut log = log();
-    let (refused, confirmed) = (begin(&mut log, v1(1, 0, 0)), begin(&mut log, v1(2, 0, 0)));
-    let (refused, confirmed) = (refused.unwrap(), confirmed.unwrap());
+    let refused = begin(&mut log, v1(1, 0, 0));
+    let confirmed = begin(&mut log, v1(2, 0, 0));
+    let refused = refused.unwrap();
+    let confirmed = confirmed.unwrap();
     assert!(log.producers.confirm(confirmed));
     log.producers.abandon(refused);
     log.producers.abandon(confirmed);

@@ -89,7 +89,8 @@ impl Selection {
         let hosts = if self.host.is_empty() { &all_hosts[..] } else { &self.host };
         let mut acls = BTreeSet::new();
         for (resource, name) in resources {
-            let (wanted, known) = (self.operations(resource), resource.operations());
+            let wanted = self.operations(resource);
+            let known = resource.operations();
             let exists = |it: &AclOperation| *it == AclOperation::All || known.contains(it);
             if wanted.is_empty() || !wanted.iter().all(exists) {
                 return Err(format!("{resource:?} {name} needs --operation with All or {known:?}"));

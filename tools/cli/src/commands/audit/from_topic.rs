@@ -27,7 +27,8 @@ struct Entry {
 
 /// Checks the log of each node that the files have lines of.
 pub fn check(paths: &[PathBuf], expect: &[Mark]) -> anyhow::Result<BTreeMap<i32, Checked>> {
-    let (mut files, mut nodes) = (Vec::new(), BTreeMap::<i32, Vec<Entry>>::new());
+    let mut files = Vec::new();
+    let mut nodes = BTreeMap::<i32, Vec<Entry>>::new();
     for (at, path) in paths.iter().enumerate() {
         let read = || format!("cannot read {}", path.display());
         let mut file = BufReader::new(File::open(path).with_context(read)?);
@@ -37,7 +38,8 @@ pub fn check(paths: &[PathBuf], expect: &[Mark]) -> anyhow::Result<BTreeMap<i32,
             let Some(whole) = next_line(&mut file, &mut line).with_context(read)? else { break };
             let text = whole.strip_prefix(BYTE_ORDER_MARK).unwrap_or(whole);
             if let Some((node, number)) = identify(text) {
-                let (offset, length) = (start + (whole.len() - text.len()) as u64, text.len());
+                let offset = start + (whole.len() - text.len()) as u64;
+                let length = text.len();
                 nodes.entry(node).or_default().push(Entry {
                     number,
                     file: at,
@@ -72,7 +74,8 @@ fn follow(
     entries: &[Entry],
     expect: &[Mark],
 ) -> std::io::Result<Result<Option<flowstone_audit::Found>, Wrong>> {
-    let (mut check, mut before) = (Check::new(expect), Vec::new());
+    let mut check = Check::new(expect);
+    let mut before = Vec::new();
     for (at, entry) in (0..).zip(entries) {
         let mut line = vec![0; entry.length];
         files[entry.file].read_exact_at(&mut line, entry.offset)?;
@@ -95,7 +98,8 @@ mod tests {
     #[test]
     fn lines_may_be_mixed_and_repeated_but_not_missing_or_changed() {
         let log = |node| {
-            let (mut recorder, mut lines) = (Recorder::new(node, Mark::default(), 1), Vec::new());
+            let mut recorder = Recorder::new(node, Mark::default(), 1);
+            let mut lines = Vec::new();
             (0..3).for_each(|_| recorder.stopped(Timestamp(0), &mut lines));
             String::from_utf8(lines).unwrap().lines().map(str::to_owned).collect::<Vec<_>>()
         };

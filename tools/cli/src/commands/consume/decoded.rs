@@ -85,7 +85,8 @@ impl<'a> Decoding<'a> {
 
     /// The JSON of a key or a value that should have a schema. A failure is JSON too, so that a reader such as jq goes on.
     fn json(&mut self, partition: i32, record: &Record, part: Part) -> Option<Shown> {
-        let (topic, offset) = (self.topic, record.offset);
+        let topic = self.topic;
+        let offset = record.offset;
         let tell = |what: &str, why: &str| {
             let name = if part == Part::Key { "key" } else { "value" };
             eprintln!(

@@ -109,7 +109,8 @@ mod tests {
         batch.push(Timestamp(8), None, Some(b"v"), &[]);
         let given: Vec<_> =
             properties.split(' ').map(|it| crate::commands::key_value(it).unwrap()).collect();
-        let (mut lines, mut out) = (KafkaLines::with(&given)?, Vec::new());
+        let mut lines = KafkaLines::with(&given)?;
+        let mut out = Vec::new();
         for record in records(&batch.build(), &Limits::default()).unwrap() {
             lines.print(&mut out, 3, &record.unwrap()).unwrap();
         }

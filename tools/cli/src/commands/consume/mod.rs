@@ -172,8 +172,10 @@ impl Consume {
         let mut out = BufWriter::new(io::stdout().lock());
         let format = if common.json { Format::Json } else { self.format };
         let mut left = self.count.unwrap_or(u64::MAX);
-        let (mut committed_at, mut looked_at) = (Instant::now(), Instant::now());
-        let (mut told, mut printed_at) = (String::new(), Instant::now());
+        let mut committed_at = Instant::now();
+        let mut looked_at = Instant::now();
+        let mut told = String::new();
+        let mut printed_at = Instant::now();
         // `flowstone consume | head` ends when `head` has what it wants.
         let is_read = |written: io::Result<()>| match written {
             Err(why) if streams::is_gone(&why) => Ok(false),
@@ -223,7 +225,8 @@ impl Consume {
                 other => other?,
             };
             told.clear();
-            let (mut printed, left_before) = (BTreeMap::new(), left);
+            let mut printed = BTreeMap::new();
+            let left_before = left;
             for mut part in fetched {
                 for record in &mut part.records {
                     if left == 0

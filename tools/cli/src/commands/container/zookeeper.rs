@@ -24,7 +24,8 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// Fails if ZooKeeper knows another broker.
 pub fn check_alone(broker: &Broker, random_cluster_id: Option<&str>) -> Result<(), Failure> {
-    let (entry, began) = (broker.entry(&own_host_name(), random_cluster_id), Instant::now());
+    let entry = broker.entry(&own_host_name(), random_cluster_id);
+    let began = Instant::now();
     let mut has_told = false;
     while !Path::new(STAND_IN).exists() {
         let answer = ask(broker, &entry);
@@ -71,7 +72,8 @@ fn exchange(server: &str, requests: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 fn receive(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let (mut size, mut response) = ([0; 4], Vec::new());
+    let mut size = [0; 4];
+    let mut response = Vec::new();
     stream.read_exact(&mut size)?;
     let size = u32::from_be_bytes(size);
     if size as usize > RESPONSE_BYTES_MAX {

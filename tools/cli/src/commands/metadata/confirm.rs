@@ -54,7 +54,8 @@ impl ConfirmRepair {
                 ids = plain(&json!(behind))
             );
         }
-        let (deletions, deleted_topics) = (deletions(cluster)?, deleted_topics(cluster)?);
+        let deletions = deletions(cluster)?;
+        let deleted_topics = deleted_topics(cluster)?;
         let mut text = String::new();
         for table in [&deletions, &deleted_topics].into_iter().filter(|table| table.len() > 0) {
             let _ = writeln!(text, "{}", table.to_text());
@@ -104,7 +105,8 @@ fn until_none(
 /// The running brokers whose deletions wait.
 fn waiting(cluster: &mut Cluster) -> Result<BTreeSet<i32>, Failure> {
     cluster.refresh(Some(&[]))?;
-    let (keys, mut brokers) = ([REPAIR_PENDING_KEY.to_owned()], BTreeSet::new());
+    let keys = [REPAIR_PENDING_KEY.to_owned()];
+    let mut brokers = BTreeSet::new();
     for id in cluster.brokers.clone().into_keys() {
         let found =
             configs::describe(cluster, ResourceKind::Broker, &id.to_string(), Some(&keys), false)?;
@@ -159,11 +161,14 @@ fn deletions(cluster: &mut Cluster) -> Result<Table, Failure> {
         let partitions = topic.partitions.iter().filter(|it| counts_for(it, &brokers));
         let partitions: Vec<i32> = partitions.map(|it| it.index).collect();
         let mut offsets = |at| known.ask(cluster, &name, &partitions, at);
-        let (starts, ends) = (offsets(EARLIEST)?, offsets(LATEST)?);
+        let starts = offsets(EARLIEST)?;
+        let ends = offsets(LATEST)?;
         let young = offsets(limit(ms).map_or(EARLIEST, |ms| (now_ms() - ms).max(0)))?;
         // Unknown if a partition has no leader.
         let counts = partitions.iter().try_fold((0, 0), |(records, old), index| {
-            let (start, end, young) = (*starts.get(index)?, *ends.get(index)?, *young.get(index)?);
+            let start = *starts.get(index)?;
+            let end = *ends.get(index)?;
+            let young = *young.get(index)?;
             Some((records + end - start, old + if young < 0 { end } else { young } - start))
         });
         let (records, old) = counts.unzip();

@@ -89,7 +89,8 @@ impl StoppedNode {
 
     /// The steps that apply a plan to this node.
     pub fn steps(&self, states: &[NodeState], plan: &Plan) -> anyhow::Result<Vec<Step>> {
-        let (dir, now) = (&self.config.metadata_dir, self.inspect()?);
+        let dir = &self.config.metadata_dir;
+        let now = self.inspect()?;
         let mut steps = flowstone_repair::install(&Files, dir, &now, states, plan)?;
         steps.extend(flowstone_repair::raise_log_starts(&Files, &self.config.data_dirs, plan)?);
         Ok(steps)
@@ -150,7 +151,8 @@ fn as_owner_of<T>(dir: &str, work: impl FnOnce() -> io::Result<T>) -> io::Result
     if !geteuid().is_root() {
         return work();
     }
-    let (dir, group) = (fs::metadata(dir)?, getegid());
+    let dir = fs::metadata(dir)?;
+    let group = getegid();
     set_thread_res_gid(None, Gid::from_raw(dir.gid()), None)?;
     set_thread_res_uid(None, Uid::from_raw(dir.uid()), None)?;
     let done = work();

@@ -143,12 +143,15 @@ impl Report<'_> {
 
     /// The plan, for people.
     pub fn to_text(&self) -> String {
-        let (plan, mut text) = (self.plan, nodes(self.states).to_text() + "\n");
+        let plan = self.plan;
+        let mut text = nodes(self.states).to_text() + "\n";
         let source = plan.latest_node.map_or("the backup".to_owned(), |id| format!("node {id}"));
-        let (epoch, end) = (plan.latest.epoch, plan.latest.end);
+        let epoch = plan.latest.epoch;
+        let end = plan.latest.end;
         let _ = writeln!(text, "Latest metadata:   {source}, epoch {epoch}, end offset {end}");
         if let Some(backup) = self.backup {
-            let (time, end) = (plain(&json!(time_text(backup.saved_at_ms))), backup.metadata.end);
+            let time = plain(&json!(time_text(backup.saved_at_ms)));
+            let end = backup.metadata.end;
             let _ = writeln!(text, "Configs and ACLs:  the backup of {time}, end offset {end}");
         }
         let _ = writeln!(

@@ -79,7 +79,8 @@ impl Return {
             };
             let mut table = new_table();
             for of_flow in wanted.chunk_by_mut(Planned::has_flow_of) {
-                let (flow, mut clients) = (of_flow[0].flow, of_flow[0].flow.clients());
+                let flow = of_flow[0].flow;
+                let mut clients = of_flow[0].flow.clients();
                 for it in &mut *of_flow {
                     plan(&mut clients, it, &mut table).await?;
                 }
@@ -257,7 +258,8 @@ async fn give_back(
 
 /// A row for each fork, or one for the topic.
 fn push_rows(table: &mut Table, topic: &Surveyed, state: &str, forks: &Forks) {
-    let (name, state) = (json!(topic.name), json!(state));
+    let name = json!(topic.name);
+    let state = json!(state);
     if forks.is_empty() {
         table.push([
             name.clone(),

@@ -99,7 +99,8 @@ impl Promote {
                     result = self.tolerate(flow, self.prepare(flow, promotion, deadline).await);
                 }
             }
-            let (is_prepared, mut is_complete) = (result.is_ok(), true);
+            let is_prepared = result.is_ok();
+            let mut is_complete = true;
             let mut table =
                 Table::new(&["topic", "partition", "promoted_at", "source_end", "missing"]);
             for (flow, promotion) in &mut promotions {
@@ -147,7 +148,8 @@ impl Promote {
         common: &Common,
         wanted: Vec<(&Flow, Vec<String>)>,
     ) -> anyhow::Result<()> {
-        let (mut plan, mut result) = (Vec::new(), Ok(()));
+        let mut plan = Vec::new();
+        let mut result = Ok(());
         for (flow, mut names) in wanted {
             self.check_deleted(flow, &mut names).await;
             let mut promotion = Promotion::new(flow, names.clone(), &note);
@@ -244,7 +246,8 @@ impl Promote {
 
     /// With `--all`: fails for a selected topic that the mirror does not copy. `--force` only names it.
     async fn check_in_use(&self, flow: &Flow, topics: &[Surveyed]) -> anyhow::Result<()> {
-        let (mut source, mut all) = (flow.clients().0, Vec::new());
+        let mut source = flow.clients().0;
+        let mut all = Vec::new();
         for topic in topics.iter().filter(|_| self.chosen.all) {
             let checked = flow.check_promoted(&mut source, topic, self.keep_source_writable).await;
             all.extend(checked.unwrap_or_else(|why| {
@@ -307,7 +310,8 @@ impl Promote {
         target: &mut Cluster<Sockets>,
         deadline: Instant,
     ) -> anyhow::Result<()> {
-        let (mut source, mut told) = (flow.clients().0, false);
+        let mut source = flow.clients().0;
+        let mut told = false;
         let is_new = |it: &&Surveyed| it.step == Step::Create && !it.revives();
         let others = loop {
             let mut others = flow.survey(&mut source, target).await?;

@@ -109,7 +109,8 @@ impl File {
                     security.map_err(|why| wrong(format!("cluster {}: {why}", cluster.alias)))?;
                 Ok::<_, Failure>(Sockets::of_mirror(security))
             };
-            let (source, target) = (network(&config.source)?, network(&config.target)?);
+            let source = network(&config.source)?;
+            let target = network(&config.target)?;
             let host = process(config)?;
             loaded.processes.push(Rc::clone(&host));
             loaded.flows.push(Flow::new(config.clone(), source, target, host));
@@ -133,7 +134,8 @@ fn note(line: impl AsRef<str>) {
 
 /// Tells the plan of a promotion or a return. An ACL that differs for several topics is named once.
 fn note_plan(flow: &Flow, plan: &[Difference]) {
-    let (source, target) = (&flow.config.source.alias, &flow.config.target.alias);
+    let source = &flow.config.source.alias;
+    let target = &flow.config.target.alias;
     let mut topics = BTreeMap::<String, Vec<&str>>::new();
     for Difference { topic, subject, before, after, offsets, .. } in plan {
         let sentence = match subject {

@@ -81,7 +81,8 @@ impl Plan {
         ]);
         let mut problems = Vec::new();
         for (flow, process) in loaded.flows.iter().zip(&loaded.processes) {
-            let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
+            let (mut source, mut target) = flow.clients();
+            let name = flow.config.name();
             let mut topics = block_on(flow.survey(&mut source, &mut target))?;
             if let Err(error) = block_on(flow.refuse_other_rules(&mut target, &mut topics)) {
                 problems.push(format!("{name}: {error}"));
@@ -177,7 +178,8 @@ impl Status {
         let mut table =
             Table::new(&["flow", "topic", "partition", "state", "source_end", "copied", "lag"]);
         for flow in &loaded.flows {
-            let ((mut source, mut target), name) = (flow.clients(), flow.config.name());
+            let (mut source, mut target) = flow.clients();
+            let name = flow.config.name();
             let mut topics = block_on(flow.survey(&mut source, &mut target))?;
             for it in block_on(flow.left_out(&mut source))? {
                 if let Some(state) = it.state {
@@ -282,7 +284,8 @@ fn stop_of(partition: &PartitionStatus) -> Option<&'static str> {
 /// Names the offsets that a comparison of these mirror topics leaves out. Returns the number of stopped partitions.
 async fn note_uncompared(flow: &Flow, topics: &[Surveyed]) -> Result<usize, Error> {
     let (mut source, mut target) = flow.clients();
-    let (mut all, mut stopped) = (flow.status(&mut source, &mut target, topics).await?, 0);
+    let mut all = flow.status(&mut source, &mut target, topics).await?;
+    let mut stopped = 0;
     flow.find_stops(topics, &mut all).await;
     for (topic, partitions) in topics.iter().zip(&all) {
         for it in partitions {
@@ -312,13 +315,16 @@ impl Verify {
             "difference",
             "dropped_records",
         ]);
-        let (mut missing, mut differences, mut refused) = (self.topics.clone(), 0, 0);
+        let mut missing = self.topics.clone();
+        let mut differences = 0;
+        let mut refused = 0;
         let mut stopped = 0;
         let style = ProgressStyle::with_template("{bar:30} {percent}%  {msg}")
             .expect("the template is right");
         let flows = loaded.flows.iter().zip(&loaded.processes);
         for (flow, process) in flows.filter(|(flow, _)| flow.config.mode == Mode::Exact) {
-            let ((mut source, mut target), mut compared) = (flow.clients(), Vec::new());
+            let (mut source, mut target) = flow.clients();
+            let mut compared = Vec::new();
             for topic in block_on(flow.survey(&mut source, &mut target))? {
                 let is_wanted = self.topics.is_empty() || self.topics.contains(&topic.name);
                 let Some(copy) =
@@ -335,7 +341,8 @@ impl Verify {
                 let is_shallow = self.offsets_only && topic.rule.is_some();
                 let compare = |original: &Record, copy: Option<&Record>| match copy {
                     _ if !is_shallow => {
-                        let (name, offset) = (&topic.source.name, original.offset);
+                        let name = &topic.source.name;
+                        let offset = original.offset;
                         let compared =
                             process.protection.borrow_mut().compare(name, (original, copy));
                         compared.map_err(|why| {

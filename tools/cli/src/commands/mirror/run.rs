@@ -115,7 +115,8 @@ fn serve(address: &str, page: &Arc<Mutex<String>>) -> io::Result<()> {
     let listener = TcpListener::bind(address)?;
     log(&format!("metrics are at http://{}/metrics", listener.local_addr()?));
     for _ in 0..SCRAPES_AT_ONCE {
-        let (listener, page) = (listener.try_clone()?, Arc::clone(page));
+        let listener = listener.try_clone()?;
+        let page = Arc::clone(page);
         std::thread::Builder::new().spawn(move || {
             for stream in listener.incoming() {
                 match stream {

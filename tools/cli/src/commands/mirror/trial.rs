@@ -16,7 +16,8 @@ pub async fn try_rules(
     source: &mut Cluster<Sockets>,
     topics: &[Surveyed],
 ) -> Result<Vec<String>, Error> {
-    let (mut rules, mut problems) = (BTreeMap::<&str, (&Rule, Coverage)>::new(), Vec::new());
+    let mut rules = BTreeMap::<&str, (&Rule, Coverage)>::new();
+    let mut problems = Vec::new();
     let mut report = |text: String, is_problem: bool| {
         if is_problem {
             problems.push(format!("{flow}: {text}"));
@@ -32,7 +33,9 @@ pub async fn try_rules(
             Err(Error::Refused { .. }) => continue, // The topic's row has the missing right.
             batches => batches?,
         };
-        let (mut records, mut dropped, mut first_drop) = (0, 0, None);
+        let mut records = 0;
+        let mut dropped = 0;
+        let mut first_drop = None;
         for batch in batches {
             let applied = loop {
                 if let Some(applied) =

@@ -56,7 +56,8 @@ pub struct MoveDisk {
 impl MoveDisk {
     /// Does it.
     pub fn run(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
-        let (scope, stored) = (self.scope.find(cluster)?, Stored::of(cluster, self.broker)?);
+        let scope = self.scope.find(cluster)?;
+        let stored = Stored::of(cluster, self.broker)?;
         for dir in self.from.iter().chain([&self.to]) {
             stored.require(dir).map_err(Failure::Usage)?;
         }
@@ -122,7 +123,8 @@ impl DiskMoves {
     /// Returns the refusals, and takes their replicas out of `places`. A broker refuses a new replica until it has opened
     /// the log, so such a refusal counts only after `--timeout`.
     pub fn start(&mut self, cluster: &mut Cluster) -> Result<Vec<Failure>, Failure> {
-        let (deadline, mut refused) = (Instant::now() + cluster.timeout, BTreeMap::new());
+        let deadline = Instant::now() + cluster.timeout;
+        let mut refused = BTreeMap::new();
         let mut asked = self.places.clone();
         while !asked.is_empty() {
             for (place, failure) in self.alter(cluster, &std::mem::take(&mut asked))? {
@@ -172,7 +174,8 @@ impl DiskMoves {
         let mut refused = Vec::new();
         for topic in cluster.call(self.broker, |_| request)?.results {
             for it in &topic.partitions {
-                let (name, index) = (topic.topic_name.to_string(), it.partition_index);
+                let name = topic.topic_name.to_string();
+                let index = it.partition_index;
                 let checked = check(|| format!("partition {name}-{index}"), it.error_code, None);
                 refused.extend(checked.err().map(|failure| ((name, index), failure)));
             }
@@ -222,7 +225,8 @@ impl Stored {
         if self.dirs.iter().any(|own| own == dir) {
             return Ok(());
         }
-        let (broker, dirs) = (self.broker, self.dirs.join(", "));
+        let broker = self.broker;
+        let dirs = self.dirs.join(", ");
         Err(format!("broker {broker} has no log directory {dir}; it has {dirs}"))
     }
 

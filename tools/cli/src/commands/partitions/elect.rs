@@ -59,7 +59,8 @@ pub fn elect<T>(
     let mut failures = Vec::new();
     for topic in &response.replica_election_results {
         for result in topic.partition_result.iter().filter(|result| result.error_code != 0) {
-            let (topic, index) = (topic.topic.to_string(), result.partition_id);
+            let topic = topic.topic.to_string();
+            let index = result.partition_id;
             if result.error_code != ErrorCode::ElectionNotNeeded as i16 {
                 let what = || format!("partition {topic}-{index}");
                 failures

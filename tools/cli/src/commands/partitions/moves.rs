@@ -176,7 +176,8 @@ impl Move {
                 survey::stored(cluster, *id).and_then(|it| is_cordoned(cluster, *id, &it.dirs));
             broker.is_cordoned = cordon.unwrap_or(false);
         }
-        let (partitions, mut moving) = (self.scope.find(cluster)?, in_progress(cluster)?);
+        let partitions = self.scope.find(cluster)?;
+        let mut moving = in_progress(cluster)?;
         let wrong = |(topic, index): &Place, why: &str| {
             Failure::Usage(format!("partition {topic}-{index}: {why}"))
         };
@@ -241,7 +242,8 @@ pub fn cancel(
     scope: &Scope,
     dry_run: bool,
 ) -> anyhow::Result<()> {
-    let (wanted, mut changes) = (scope.find(cluster)?, in_progress(cluster)?);
+    let wanted = scope.find(cluster)?;
+    let mut changes = in_progress(cluster)?;
     changes.retain(|place, _| wanted.contains_key(place));
     let is_needed = !dry_run && !changes.is_empty();
     let failures = if is_needed { alter(cluster, &mut changes, |_| None)? } else { Vec::new() };
@@ -311,7 +313,8 @@ pub fn alter(
     let mut failures = Vec::new();
     for topic in &response.responses {
         for it in topic.partitions.iter().filter(|it| it.error_code != 0) {
-            let (topic, index) = (topic.name.to_string(), it.partition_index);
+            let topic = topic.name.to_string();
+            let index = it.partition_index;
             let what = || format!("partition {topic}-{index}");
             failures.extend(check(what, it.error_code, it.error_message.as_deref()).err());
             changes.remove(&(topic, index));

@@ -35,7 +35,8 @@ pub struct Rate {
 
 /// The rates of the brokers that run.
 pub fn rates(cluster: &mut Cluster) -> Result<Rates, Failure> {
-    let (mut rates, keys) = (Rates::new(), RATES.map(str::to_owned));
+    let mut rates = Rates::new();
+    let keys = RATES.map(str::to_owned);
     for id in cluster.brokers.keys().copied().collect::<Vec<_>>() {
         let all =
             configs::describe(cluster, ResourceKind::Broker, &id.to_string(), Some(&keys), false)?;
@@ -65,7 +66,8 @@ pub fn set(
     kept: &Rates,
 ) -> Result<(), Failure> {
     for (topic, moves) in by_topic(changes.iter().map(|(place, it)| (place, (place.1, it)))) {
-        let (mut sending, mut receiving) = (BTreeSet::new(), BTreeSet::new());
+        let mut sending = BTreeSet::new();
+        let mut receiving = BTreeSet::new();
         for (index, change) in moves {
             sending.extend(change.old.iter().map(|id| format!("{index}:{id}")));
             receiving.extend(change.added().map(|id| format!("{index}:{id}")));

@@ -47,7 +47,8 @@ impl Probes {
         let listener = listener.with_context(|| format!("cannot listen on port {PROBE_PORT}"))?;
         let probes = Self::default();
         for _ in 0..CONNECTIONS_MAX {
-            let (listener, probes) = (listener.try_clone()?, probes.clone());
+            let listener = listener.try_clone()?;
+            let probes = probes.clone();
             thread::spawn(move || {
                 for stream in listener.incoming().flatten() {
                     // An error means that the peer is gone.
@@ -104,7 +105,8 @@ pub fn ask_all(layout: &Layout, own: i32) -> BTreeMap<i32, Answer> {
 
 /// Calls `ask` for several pods at a time.
 pub fn for_each<T: Send>(ids: &[i32], ask: impl Fn(i32) -> T + Sync) -> BTreeMap<i32, T> {
-    let (ask, mut answers) = (&ask, BTreeMap::new());
+    let ask = &ask;
+    let mut answers = BTreeMap::new();
     for some in ids.chunks(CONNECTIONS_MAX) {
         thread::scope(|scope| {
             let asked: Vec<_> = some.iter().map(|&id| scope.spawn(move || (id, ask(id)))).collect();
@@ -165,7 +167,8 @@ fn read_until<T>(
     stream: &mut TcpStream,
     mut parse: impl FnMut(&[u8]) -> io::Result<Option<T>>,
 ) -> io::Result<T> {
-    let (began, mut buffer) = (Instant::now(), [0; 1024]);
+    let began = Instant::now();
+    let mut buffer = [0; 1024];
     while began.elapsed() < PATIENCE {
         let length = stream.read(&mut buffer)?;
         if length == 0 {

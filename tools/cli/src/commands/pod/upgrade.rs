@@ -27,7 +27,8 @@ const CONNECTS_MAX: u32 = 8;
 
 /// Waits until the upgrade is safe.
 pub fn check(common: &Common, wait: &Wait, is_rollback: bool) -> anyhow::Result<()> {
-    let (layout, installed) = (read_layout()?, Layout::read_installed(&Disk));
+    let layout = read_layout()?;
+    let installed = Layout::read_installed(&Disk);
     if is_rollback
         && layout.is_maintenance
         && installed.as_ref().is_some_and(|it| !it.is_maintenance)
@@ -152,7 +153,8 @@ fn voters(facts: &ClusterFacts) -> Vec<i32> {
 
 /// No voter and no replica may go with a pod that the new values lack.
 fn judge_removal(layout: &Layout, facts: &ClusterFacts, upgrade: &Upgrade) -> Vec<Finding> {
-    let (mut findings, voters) = (Vec::new(), voters(facts));
+    let mut findings = Vec::new();
+    let voters = voters(facts);
     if !voters.is_empty() {
         findings.extend(layout.check_voters(&voters).err().map(|why| wrong("voters", why, "")));
     } else if upgrade.removes_nodes {
@@ -183,7 +185,8 @@ fn judge_restarts(
     ready: &[i32],
     stopped: &[i32],
 ) -> Vec<Finding> {
-    let (mut findings, voters) = (Vec::new(), voters(facts));
+    let mut findings = Vec::new();
+    let voters = voters(facts);
     let is_known = |id: &i32| voters.contains(id) || facts.brokers.iter().any(|it| it.id == *id);
     for set in [layout.brokers(), layout.controllers()] {
         let pods: Vec<i32> = set.filter(is_known).collect();

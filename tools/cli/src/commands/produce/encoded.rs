@@ -152,7 +152,8 @@ impl Encoder {
     }
 
     fn encode(&self, json: &str, name: Option<&str>) -> Result<Vec<u8>, String> {
-        let (part, source) = (self.part.name(), &self.source);
+        let part = self.part.name();
+        let source = &self.source;
         let bytes = self.schema.encode(json.trim(), self.message.as_deref().or(name));
         let bytes =
             bytes.map_err(|why| format!("the {part} does not fit {source}: {}", inert(&why.0)))?;

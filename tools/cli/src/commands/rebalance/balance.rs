@@ -87,7 +87,8 @@ impl Balance {
     /// Ends only with a failure that does not pass, such as a missing ACL.
     fn keep_balanced(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
         let every = self.measure.unwrap_or(Duration::from_mins(5)).max(Duration::from_secs(1));
-        let (mut was_uneven, mut told) = (false, String::new());
+        let mut was_uneven = false;
+        let mut told = String::new();
         loop {
             let status = self.round(common, cluster, every, &mut was_uneven).or_else(|error| {
                 if error.downcast_ref::<Failure>().is_some_and(|failure| !failure.may_pass()) {
@@ -161,7 +162,8 @@ fn measured(cluster: &mut Cluster, time: Duration) -> Result<State, Failure> {
         survey::offsets(cluster, &brokers, |_| true, at)
     };
     cluster.refresh(None)?;
-    let (began, before) = (Instant::now(), offsets(cluster, survey::END));
+    let began = Instant::now();
+    let before = offsets(cluster, survey::END);
     thread::sleep(time);
     // A broker closes connections that are idle for long. The next call then opens another.
     let mut state = crate::client::until(cluster.timeout, || State::read(cluster))?;
@@ -172,7 +174,8 @@ fn measured(cluster: &mut Cluster, time: Duration) -> Result<State, Failure> {
             names(&damaged)
         );
     }
-    let (seconds, ends) = (began.elapsed().as_secs_f64(), offsets(cluster, survey::END));
+    let seconds = began.elapsed().as_secs_f64();
+    let ends = offsets(cluster, survey::END);
     let starts = offsets(cluster, survey::LOCAL_START);
     for (place, partition) in state.places.iter().zip(&mut state.partitions) {
         if let [Some(start), Some(before), Some(end)] =

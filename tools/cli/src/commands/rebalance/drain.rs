@@ -81,7 +81,8 @@ pub struct Decommission {
 impl Drain {
     /// Does it.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
-        let (cluster, id) = (&mut common.connect()?, self.id);
+        let cluster = &mut common.connect()?;
+        let id = self.id;
         let mut state = State::read(cluster)?;
         let serves = serves(&state.facts, id).ok_or_else(|| unknown(id))?;
         let was_drained = state.facts.is_drained(id);
@@ -167,9 +168,11 @@ impl Drain {
 impl Decommission {
     /// Does it.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
-        let (cluster, id) = (&mut common.connect()?, self.id);
+        let cluster = &mut common.connect()?;
+        let id = self.id;
         let state = State::read(cluster)?;
-        let (plan, is_serving) = (evacuation(&state, id)?, serves(&state.facts, id));
+        let plan = evacuation(&state, id)?;
+        let is_serving = serves(&state.facts, id);
         if is_serving.is_none() && plan.changes.is_empty() {
             return Err(unknown(id).into());
         }

@@ -62,8 +62,10 @@ impl Mover {
     /// Makes the changes, and elects the new preferred leaders.
     pub fn carry_out(&self, cluster: &mut Cluster, plan: &Plan) -> anyhow::Result<()> {
         plan.check_space()?;
-        let (count, bytes) = (plan.changes.len(), plan.bytes.values().sum::<u64>());
-        let (mut done, mut copied) = (0, 0);
+        let count = plan.changes.len();
+        let bytes = plan.bytes.values().sum::<u64>();
+        let mut done = 0;
+        let mut copied = 0;
         let standing = self.rates_to_keep(cluster, &plan.changes)?;
         if !standing.is_empty() {
             eprintln!(
@@ -75,7 +77,8 @@ impl Mover {
             copied += step.keys().map(|place| plan.bytes[place]).sum::<u64>();
             self.step(cluster, step, &standing)
                 .context("the plan is not complete; repeat the command to continue")?;
-            let (copied, bytes) = (bytes_text(copied as f64), bytes_text(bytes as f64));
+            let copied = bytes_text(copied as f64);
+            let bytes = bytes_text(bytes as f64);
             eprintln!("Done: {done} of {count} partitions, {copied} of {bytes}");
         }
         Ok(())

@@ -52,8 +52,9 @@ impl State {
     /// Asks the brokers. The traffic is left at 0.
     pub fn read(cluster: &mut Cluster) -> Result<Self, Failure> {
         let facts = doctor::ask_availability(cluster)?;
-        let (mut brokers, mut all_stored, mut free_bytes) =
-            (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut brokers = Vec::new();
+        let mut all_stored = Vec::new();
+        let mut free_bytes = BTreeMap::new();
         for it in &facts.brokers {
             let mut broker =
                 Broker { id: it.id, rack: it.rack.clone(), disk_bytes: 0, is_active: false };
@@ -67,8 +68,10 @@ impl State {
             }
             brokers.push(broker);
         }
-        let (sizes, mut moving) = (survey::sizes(&all_stored), moves::in_progress(cluster)?);
-        let (mut places, mut partitions) = (Vec::new(), Vec::new());
+        let sizes = survey::sizes(&all_stored);
+        let mut moving = moves::in_progress(cluster)?;
+        let mut places = Vec::new();
+        let mut partitions = Vec::new();
         for topic in &facts.topics {
             for it in &topic.partitions {
                 let place = (topic.name.clone(), it.index);
@@ -109,9 +112,11 @@ impl State {
 
     /// What the planner has changed.
     pub fn plan(&self, planner: &Planner<'_>) -> Plan {
-        let (mut changes, mut bytes) = (Changes::new(), BTreeMap::new());
+        let mut changes = Changes::new();
+        let mut bytes = BTreeMap::new();
         for (at, new) in planner.changes() {
-            let (place, partition) = (&self.places[at], &self.partitions[at]);
+            let place = &self.places[at];
+            let partition = &self.partitions[at];
             let change = Change { old: partition.replicas.clone(), new };
             bytes.insert(place.clone(), change.added().count() as u64 * partition.bytes);
             changes.insert(place.clone(), change);
@@ -177,7 +182,8 @@ pub fn names<'a>(places: impl IntoIterator<Item = &'a Place>) -> String {
 
 /// Whether all of these directories of the broker are cordoned.
 pub fn is_cordoned(cluster: &mut Cluster, broker: i32, dirs: &[String]) -> Result<bool, Failure> {
-    let (name, keys) = (broker.to_string(), [CORDONED.to_owned()]);
+    let name = broker.to_string();
+    let keys = [CORDONED.to_owned()];
     let set = configs::describe(cluster, ResourceKind::Broker, &name, Some(&keys), false)?;
     let lists = set.iter().filter_map(|config| config.value.as_deref());
     let cordoned: Vec<&str> = lists.flat_map(|list| list.split(',')).map(str::trim).collect();

@@ -126,7 +126,8 @@ impl Roll {
             if !self.dry_run
                 && let Err(error) = rolling.restart_next(&mut left, count)
             {
-                let (id, ids) = (left[0].id, nodes::ids(&left));
+                let id = left[0].id;
+                let ids = nodes::ids(&left);
                 result = Err(error.context(format!(
                     "the roll has stopped at node {id}, and --nodes {ids} continues it"
                 )));

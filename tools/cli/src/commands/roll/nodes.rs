@@ -36,7 +36,8 @@ impl Node {
     /// The host comes from the cluster. No quoting holds within the operator's own quotes and in the second shell of ssh, so a
     /// host that would need it is refused.
     pub fn command(&self, template: &str) -> Result<String, Failure> {
-        let (id, host) = (self.id.to_string(), host_of(&self.address));
+        let id = self.id.to_string();
+        let host = host_of(&self.address);
         let is_plain = host.starts_with(|it| it != '-')
             && host.bytes().all(|it| it.is_ascii_alphanumeric() || b"._:-".contains(&it));
         if !is_plain && template.split("${").any(|part| part.contains("{host}")) {

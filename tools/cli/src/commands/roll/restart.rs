@@ -41,14 +41,15 @@ impl Restart {
     /// Begins before the node stops.
     pub fn watch(node: &Node, facts: &ClusterFacts, timeout: Duration) -> anyhow::Result<Self> {
         check_visible(node, facts, timeout)?;
-        let (incarnation, is_down) =
-            (incarnation(facts.nodes.get(&node.id)), nodes::down(facts).contains(&node.id));
+        let incarnation = incarnation(facts.nodes.get(&node.id));
+        let is_down = nodes::down(facts).contains(&node.id);
         let has_stopped = Arc::new(AtomicBool::new(false));
         // A downgrade may restart the last broker that tells incarnation ids.
         if node.is_broker || incarnation.is_none() {
             match connect(&node.address, timeout) {
                 Ok(stream) => {
-                    let (address, has_stopped) = (node.address.clone(), Arc::clone(&has_stopped));
+                    let address = node.address.clone();
+                    let has_stopped = Arc::clone(&has_stopped);
                     thread::spawn(move || hold(stream, &address, timeout, &has_stopped));
                 }
                 Err(_) if is_down => has_stopped.store(true, Ordering::Relaxed),

@@ -20,7 +20,8 @@ pub fn of_broker(view: &mut View<'_>) -> Result<Markup, Failure> {
     let id = id.map_err(|_| Failure::Usage("The id of a broker is a number.".to_owned()))?;
     let has_replica = |it: &crate::client::Partition| it.replicas.contains(&id);
     let held = view.cluster.topics().values().filter(|it| it.partitions.iter().any(has_replica));
-    let (held, serves) = (held.count(), view.serving.contains(&id));
+    let held = held.count();
+    let serves = view.serving.contains(&id);
     let table = serves.then(|| table(view, ResourceKind::Broker, &id.to_string())).transpose()?;
     Ok(html! {
         div.title { h1 { "Broker " (id) } (if serves { badge("ok", "serving") } else { badge("wrong", "not serving") }) }

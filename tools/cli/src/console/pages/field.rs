@@ -41,11 +41,14 @@ pub fn field(bytes: Option<&[u8]>, decoded: &Decoded, bytes_max: usize) -> Marku
 
 /// Changes only the white space of JSON, or of its beginning. Numbers, repeated keys and the order stay as they are.
 fn indented(json: &str) -> String {
-    let (mut text, mut depth) = (String::new(), 0_usize);
-    let (mut in_string, mut is_escaped) = (false, false);
+    let mut text = String::new();
+    let mut depth = 0_usize;
+    let mut in_string = false;
+    let mut is_escaped = false;
     for c in json.chars() {
         if in_string {
-            (in_string, is_escaped) = (is_escaped || c != '"', !is_escaped && c == '\\');
+            in_string = is_escaped || c != '"';
+            is_escaped = !is_escaped && c == '\\';
             text.push(c);
         } else if !c.is_ascii_whitespace() {
             let closes = matches!(c, '}' | ']');

@@ -58,7 +58,8 @@ fn measure(view: &mut View<'_>, mut positions: Vec<&mut Position>) {
         position.end = ends.get(&position.place).copied();
     }
     positions.sort_by_key(|it| Reverse(it.lag()));
-    let (began, mut unreadable) = (Instant::now(), BTreeSet::new());
+    let began = Instant::now();
+    let mut unreadable = BTreeSet::new();
     for position in positions {
         let (topic, index) = &position.place;
         position.seconds = match position.lag() {
@@ -101,7 +102,8 @@ fn state(name: &str, positions: &[Position]) -> Markup {
 
 /// The groups of all brokers by name, and why some are missing.
 fn listed(view: &mut View<'_>) -> (BTreeMap<String, ListedGroup>, Vec<Failure>) {
-    let (mut groups, mut failures) = (BTreeMap::new(), Vec::new());
+    let mut groups = BTreeMap::new();
+    let mut failures = Vec::new();
     for broker in view.serving.clone() {
         let listed = view.cluster.call(broker, |_| ListGroupsRequest::default()).and_then(|it| {
             groups.extend(it.groups.into_iter().map(|it| (it.group_id.to_string(), it)));
@@ -118,7 +120,8 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
     let (groups, failures) = listed(view);
     let wanted = view.asked("filter").trim();
     let groups: Vec<_> = groups.into_iter().filter(|(name, _)| name.contains(wanted)).collect();
-    let ((shown, pages), began) = (paged(view, &groups), Instant::now());
+    let (shown, pages) = paged(view, &groups);
+    let began = Instant::now();
     let all = shown.iter().map(|(name, _)| {
         let asked =
             (began.elapsed() < OFFSETS_TIME_MAX).then(|| positions(&mut view.cluster, name));
@@ -137,8 +140,11 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
 
 /// The groups that have committed offsets of a topic, with their lag in that topic.
 pub fn of_topic(view: &mut View<'_>, topic: &str) -> Markup {
-    let ((groups, failures), began) = (listed(view), Instant::now());
-    let (mut shown, mut all, mut unknown) = (Vec::new(), Vec::new(), 0_usize);
+    let (groups, failures) = listed(view);
+    let began = Instant::now();
+    let mut shown = Vec::new();
+    let mut all = Vec::new();
+    let mut unknown = 0_usize;
     // Share groups commit no offsets.
     for (name, group) in
         groups.into_iter().filter(|(_, it)| !it.group_type.eq_ignore_ascii_case("share"))
@@ -194,7 +200,8 @@ pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
     let mut positions = positions(&mut view.cluster, name)?;
     measure(view, positions.iter_mut().collect());
     positions.sort_by_key(|it| Reverse(it.lag()));
-    let (readers, (lag, age)) = (readers(group.as_ref()), totals(&positions));
+    let readers = readers(group.as_ref());
+    let (lag, age) = totals(&positions);
     let (shown, pages) = paged(view, &positions);
     Ok(html! {
         div.title { h1 { (name) } (state(group.as_ref().map_or("Unknown", |it| &it.state), &positions)) }

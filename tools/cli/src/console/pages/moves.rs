@@ -16,7 +16,8 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
     let asked = view.serving.iter().filter(|_| !moves.is_empty());
     let stored: BTreeMap<_, _> =
         asked.filter_map(|id| Some((*id, survey::stored(&mut view.cluster, *id).ok()?))).collect();
-    let (sizes, (shown, pages)) = (survey::sizes(stored.values()), paged(view, &moves));
+    let sizes = survey::sizes(stored.values());
+    let (shown, pages) = paged(view, &moves);
     let ids = |ids: &[i32]| ids.iter().map(i32::to_string).collect::<Vec<_>>().join(", ");
     Ok(html! {
         div.title { h1 { "Moves in progress: " (count(moves.len())) } }

@@ -54,7 +54,8 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
 
 /// The text of a finding, with links. It is a list, and each item begins with its subject.
 fn linked(facts: &ClusterFacts, check: &str, found: &str) -> Markup {
-    let (mut rest, mut parts) = (found, Vec::new());
+    let mut rest = found;
+    let mut parts = Vec::new();
     while !rest.is_empty() {
         if let Some((length, target)) = subject(facts, check, rest) {
             parts.push(html! { a href=(target) { (&rest[..length]) } });
@@ -75,7 +76,8 @@ fn subject(facts: &ClusterFacts, check: &str, text: &str) -> Option<(usize, Stri
         return Some((name.len(), link("group", &[("name", name)])));
     }
     let mut words = text.split([' ', ',', ':']);
-    let (first, second) = (words.next()?, words.next().unwrap_or_default());
+    let first = words.next()?;
+    let second = words.next().unwrap_or_default();
     let both = first.len() + 1 + second.len();
     let (length, topic) = match first {
         "broker" => return second.parse::<i32>().ok().map(|id| (both, format!("broker?id={id}"))),
@@ -117,7 +119,8 @@ fn percent(share: f64) -> String {
 
 fn tiles(facts: &ClusterFacts) -> Markup {
     let class = |is_bad: bool, state: State| if is_bad { state.name() } else { "" };
-    let (serving, all) = (facts.serving().len(), facts.brokers.len());
+    let serving = facts.serving().len();
+    let all = facts.brokers.len();
     let leader = facts.quorum.as_ref().map(|quorum| quorum.leader);
     let offline = partitions(facts).filter(|it| it.leader < 0).count();
     let lagging = partitions(facts).filter(|it| it.isr.len() < it.replicas.len()).count();

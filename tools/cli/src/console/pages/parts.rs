@@ -110,11 +110,12 @@ pub fn filter(view: &View<'_>) -> Markup {
 pub fn paged<'a, T>(view: &View<'_>, rows: &'a [T]) -> (&'a [T], Markup) {
     let pages = rows.len().div_ceil(ROWS_MAX).max(1);
     let page = view.asked("page").parse().unwrap_or(1_usize).clamp(1, pages);
-    let (first, end) = ((page - 1) * ROWS_MAX, rows.len().min(page * ROWS_MAX));
+    let first = (page - 1) * ROWS_MAX;
+    let end = rows.len().min(page * ROWS_MAX);
     let to = |page: usize| {
         let others = view.request.query.iter().filter(|(key, _)| *key != "page");
-        let (mut query, page): (Vec<_>, _) =
-            (others.map(|(key, value)| (&**key, &**value)).collect(), page.to_string());
+        let mut query: Vec<_> = others.map(|(key, value)| (&**key, &**value)).collect();
+        let page = page.to_string();
         query.push(("page", &page));
         link("", &query)
     };

@@ -36,7 +36,8 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
     };
     let (start, end) = (offset(survey::START)?, offset(survey::END)?);
     let is_single = !view.asked("single").is_empty();
-    let (wanted, page) = (if is_single { 1 } else { RECORDS_MAX }, RECORDS_MAX as i64);
+    let wanted = if is_single { 1 } else { RECORDS_MAX };
+    let page = RECORDS_MAX as i64;
     let from = view
         .asked("offset")
         .replace(',', "")
@@ -111,7 +112,8 @@ pub fn row(
     [key, value]: &[Decoded; 2],
     is_single: bool,
 ) -> Markup {
-    let (index, offset) = (partition.to_string(), record.offset.0.to_string());
+    let index = partition.to_string();
+    let offset = record.offset.0.to_string();
     let single = link(
         "records",
         &[("topic", topic), ("partition", &index), ("offset", &offset), ("single", "1")],

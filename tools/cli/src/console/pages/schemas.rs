@@ -127,7 +127,8 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
     if !view.registry.has_url() {
         return Ok(html! { div.title { h1 { "Schemas" } } (no_registry()) });
     }
-    let (subjects, wanted) = (client(view)?, view.asked("filter").trim());
+    let subjects = client(view)?;
+    let wanted = view.asked("filter").trim();
     let mut names = subjects.names(false)?;
     names.retain(|it| it.contains(wanted) && may_see(view, it));
     Ok(html! { div.title { h1 { "Schemas" } (filter(view)) } (table(view, &subjects, &names)) })

@@ -47,7 +47,8 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
 }
 
 fn results(view: &mut View<'_>, topic: &Topic) -> Result<Markup, Failure> {
-    let (from_ms, until_ms) = (time(view.asked("from"))?, time(view.asked("until"))?);
+    let from_ms = time(view.asked("from"))?;
+    let until_ms = time(view.asked("until"))?;
     let key = view.asked("key");
     let text = view.asked("text");
     let filter = Filter::new(key, text, from_ms);
@@ -57,7 +58,8 @@ fn results(view: &mut View<'_>, topic: &Topic) -> Result<Markup, Failure> {
     let missing: Vec<String> = missing.map(|it| it.index.to_string()).collect();
     let mut search = Search::new(&ranges, view.asked("next"))
         .ok_or_else(|| Failure::Usage("This link is damaged.\nSearch again.".to_owned()))?;
-    let (began, mut failed) = (Instant::now(), None);
+    let began = Instant::now();
+    let mut failed = None;
     while let Some((index, offset)) = search.next_fetch()
         && failed.is_none()
         && search.bytes < READ_BYTES_MAX
@@ -133,7 +135,8 @@ fn ranges(
 ) -> BTreeMap<i32, (i64, i64)> {
     let mut offsets =
         |at| survey::offsets(&mut view.cluster, &view.serving, |it| it == topic.name, at);
-    let (starts, ends) = (offsets(from_ms.unwrap_or(survey::START)), offsets(survey::END));
+    let starts = offsets(from_ms.unwrap_or(survey::START));
+    let ends = offsets(survey::END);
     let untils = until_ms.map(offsets);
     let ranges = ends.iter().filter_map(|(place, end)| {
         // The offset is -1 if no record is as late.

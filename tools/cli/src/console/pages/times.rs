@@ -95,7 +95,8 @@ mod tests {
         };
         let times =
             RequestTimes { request: "Produce".into(), stages: vec![stage], ..Default::default() };
-        let (waited_for, partition) = ("follower 5".into(), "my-orders-3".into());
+        let waited_for = "follower 5".into();
+        let partition = "my-orders-3".into();
         let slow = SlowRequests { waited_for, partition, micros: 412_300, ..Default::default() };
         facts.add_symptoms(
             4,

@@ -69,7 +69,8 @@ fn size_of(sizes: &BTreeMap<Place, u64>, topic: &Topic) -> String {
 pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
     view.history.sample(&mut view.cluster, &view.serving, |_| true);
     let remote = remote_sizes(view, |_| true);
-    let (sizes, wanted) = (sizes(view), view.asked("filter").trim());
+    let sizes = sizes(view);
+    let wanted = view.asked("filter").trim();
     let mut topics: Vec<&Topic> =
         view.cluster.topics().values().filter(|it| it.name.contains(wanted)).collect();
     let broker = view.asked("broker").parse::<i32>().ok();
@@ -108,7 +109,8 @@ pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
     let ends = view.history.sample(&mut view.cluster, &view.serving, is_it);
     let starts = survey::offsets(&mut view.cluster, &view.serving, is_it, survey::START);
     let remote = remote_sizes(view, is_it);
-    let (sizes, rates) = (sizes(view), view.history.of_topics([&topic]));
+    let sizes = sizes(view);
+    let rates = view.history.of_topics([&topic]);
     let mut partitions: Vec<&Partition> = topic.partitions.iter().collect();
     partitions.sort_by_key(|it| Reverse(Health::of(it)));
     let (shown, pages) = paged(view, &partitions);

@@ -140,7 +140,8 @@ impl Partition {
             let value = plan.configs.iter().find(|(name, _)| *name == key).map(|(_, value)| value);
             value.map(|value| value.parse::<i64>().expect("a number")).filter(|limit| *limit >= 0)
         };
-        let (ms, bytes) = (limit("retention.ms"), limit("retention.bytes"));
+        let ms = limit("retention.ms");
+        let bytes = limit("retention.bytes");
         let retention = Retention { ms, bytes: bytes.map(i64::cast_unsigned) };
         let history = PartitionHistory::new(retention);
         Self {

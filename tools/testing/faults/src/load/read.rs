@@ -75,7 +75,8 @@ pub(super) fn whole(
     let mut link = Link::new(shared);
     let until = Instant::now() + settle_max;
     // What retention had taken may be back: its removal is not flushed at once, and nothing is promised of it.
-    let (mut log, mut next) = (Vec::<Found>::new(), shared.partition(partition).history.start());
+    let mut log = Vec::<Found>::new();
+    let mut next = shared.partition(partition).history.start();
     loop {
         let wait = Duration::ZERO;
         let wanted = Wanted { partition, offset: next, bytes_max: FETCH_BYTES_MAX, wait };
@@ -120,7 +121,8 @@ pub(super) fn whole(
 fn look(shared: &Shared, link: &mut Link, wanted: Wanted) -> Option<Read> {
     let Wanted { partition, offset: position, .. } = wanted;
     let floor = shared.partition(partition).history.watermark();
-    let (leader, epoch) = (To::Leader(partition), shared.route.leader_epoch(partition));
+    let leader = To::Leader(partition);
+    let epoch = shared.route.leader_epoch(partition);
     let answer =
         link.with(leader, |client| fetch_in_epoch(client, &shared.plan.topic, wanted, epoch))?;
     let mut guard = shared.partition(partition);

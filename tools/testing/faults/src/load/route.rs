@@ -98,11 +98,14 @@ impl Route {
     /// Asks one broker who leads, until the load is over. Each broker has a thread for that, so a silent one delays nothing.
     pub(super) fn watch(&self, broker: SocketAddr, topic: &str, is_over: impl Fn() -> bool) {
         let Self::Cluster(leaders) = self else { return };
-        let (mut open, mut seen, mut due) = (None, 0, Instant::now());
+        let mut open = None;
+        let mut seen = 0;
+        let mut due = Instant::now();
         while !is_over() {
             let doubts = leaders.doubts.load(Ordering::Relaxed);
             if doubts != seen || Instant::now() >= due {
-                (seen, due) = (doubts, Instant::now() + KNOWN_FOR);
+                seen = doubts;
+                due = Instant::now() + KNOWN_FOR;
                 let client = open.or_else(|| Client::connect(broker, ANSWER_WITHIN).ok());
                 open = client.and_then(|mut client| {
                     let mut told =

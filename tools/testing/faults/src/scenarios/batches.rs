@@ -64,7 +64,8 @@ pub fn lies(stage: &mut Stage) -> anyhow::Result<()> {
     let mut end = 0;
     for (lie, batch) in cases {
         let len = batch.len();
-        let (before, watch) = (held(daemon.pid())?.bytes, Watch::begin(daemon.pid()));
+        let before = held(daemon.pid())?.bytes;
+        let watch = Watch::begin(daemon.pid());
         // A connection each: a broker may close the one that lied.
         let mut liar = Client::connect(daemon.address(), MUCH_WITHIN)?;
         let answer = produce(&mut liar, TOPIC, 0, batch).map(|answer| answer.code);

@@ -32,7 +32,8 @@ pub fn requests(stage: &mut Stage) -> anyhow::Result<()> {
     let address = daemon.address();
     let load = Load::start(address, Plan::default())?;
     load.wait_for_more(500, ANSWER_WITHIN)?;
-    let (before, watch) = (held(daemon.pid())?.bytes, Watch::begin(daemon.pid()));
+    let before = held(daemon.pid())?.bytes;
+    let watch = Watch::begin(daemon.pid());
     let mut asks = Vec::new();
     for key in (0..KEYS).chain(STRANGE_KEYS) {
         let served = Api::from_key(key).map(Api::row);

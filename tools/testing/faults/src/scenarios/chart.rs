@@ -28,7 +28,8 @@ pub(super) fn svg(seen: &Seen) -> String {
         ("open files", of(|sample| sample.held.files as f64)),
         ("threads", of(|sample| sample.held.threads as f64)),
     ];
-    let (wide, high) = (LEFT + WIDTH + 20.0, (PANEL + GAP) * panels.len() as f64 + 30.0);
+    let wide = LEFT + WIDTH + 20.0;
+    let high = (PANEL + GAP) * panels.len() as f64 + 30.0;
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {wide} {high}\" \
          font-family=\"sans-serif\" font-size=\"12\">\n\
@@ -37,7 +38,8 @@ pub(super) fn svg(seen: &Seen) -> String {
     let x = |second: f64| LEFT + second / end * WIDTH;
     for (second, what) in &seen.faults {
         let colour = if matches!(*what, "killed" | "restarted") { "#c33" } else { "#ddd" };
-        let (x, bottom) = (x(*second), high - 30.0);
+        let x = x(*second);
+        let bottom = high - 30.0;
         put(
             &mut out,
             format_args!(

@@ -113,7 +113,8 @@ pub fn deaf_consumers(stage: &mut Stage) -> anyhow::Result<()> {
     let ends = late.answer(ANSWER_WITHIN)?;
     ensure!(ends != Answer::Silence, "a late reader gets neither an answer nor an end");
     drop((late, deaf));
-    let (bytes_max, wait) = (LARGE_BYTES as i32, Duration::from_secs(1));
+    let bytes_max = LARGE_BYTES as i32;
+    let wait = Duration::from_secs(1);
     let read = fetch(&mut client, TOPIC, Wanted { partition: 0, offset: 0, bytes_max, wait })?;
     ensure!(read.records.len() > LARGE_BYTES, "no records when they have gone: {}", read.code);
     stage.count("records acknowledged", load.verdict()?.acknowledged);
@@ -125,7 +126,8 @@ pub fn large_request(stage: &mut Stage) -> anyhow::Result<()> {
     let mut daemon = start(stage)?;
     let address = daemon.address();
     make_topic(address, LARGE_PARTITIONS + 2)?;
-    let (tail, usual) = (LARGE_PARTITIONS, LARGE_PARTITIONS + 1);
+    let tail = LARGE_PARTITIONS;
+    let usual = LARGE_PARTITIONS + 1;
     let until = Instant::now() + ANSWER_WITHIN;
     let (large, slowest) = scope(|scope| {
         // Each waits for records that do not come, and asks again at once: there is always one that waits.

@@ -80,7 +80,9 @@ fn wrong_in(launch: &Launch) -> anyhow::Result<Vec<String>> {
 }
 
 fn wrong_in_partition(folder: &Path, start: i64) -> Vec<String> {
-    let (mut wrong, mut bases, mut others) = (Vec::new(), BTreeSet::new(), Vec::new());
+    let mut wrong = Vec::new();
+    let mut bases = BTreeSet::new();
+    let mut others = Vec::new();
     let Ok(entries) = fs::read_dir(folder) else { return wrong }; // It was deleted just now.
     for entry in entries.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();

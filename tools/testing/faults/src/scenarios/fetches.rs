@@ -54,7 +54,8 @@ pub fn settings(stage: &mut Stage) -> anyhow::Result<()> {
     let long = if stage.rounds(0, 1) == 0 { WRITES_FOR.0 } else { WRITES_FOR.1 };
     let drawn: Vec<_> = (0..CONSUMERS).map(|_| Settings::draw(&mut stage.random)).collect();
     let read = scope(|scope| {
-        let (topic, written) = (&topic, &written);
+        let topic = &topic;
+        let written = &written;
         let consumers = drawn.iter().map(|settings| {
             scope.spawn(move || {
                 let read = Consumer::new(address, topic, *settings).and_then(|it| it.run(written));
@@ -109,7 +110,8 @@ impl<'a> Consumer<'a> {
         let client = Client::connect(address, MARGIN + settings.max_wait)?;
         let positions = vec![0; PARTITIONS as usize];
         let order: Vec<i32> = (0..PARTITIONS).collect();
-        let (session, changed) = ((0, 0), order.clone());
+        let session = (0, 0);
+        let changed = order.clone();
         Ok(Self { client, topic, settings, positions, session, changed, order, answers: 0 })
     }
 
@@ -130,7 +132,8 @@ impl<'a> Consumer<'a> {
             let before = self.positions.clone();
             self.ask()?;
             for (partition, moved) in moved.iter_mut().enumerate() {
-                let (now, end) = (self.positions[partition], ends[partition]);
+                let now = self.positions[partition];
+                let end = ends[partition];
                 if now > before[partition] || now == end {
                     *moved = Instant::now();
                 }

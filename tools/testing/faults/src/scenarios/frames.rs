@@ -70,7 +70,8 @@ pub fn attacks(stage: &mut Stage) -> anyhow::Result<()> {
             let mut random = stage.random.fork();
             let felt = play_one(attack, &ground, &mut random, &mut patient, &mut daemon)
                 .context(attack.name)?;
-            let (Felt { before, during, after, .. }, grown) = (felt, felt.grown / MIB);
+            let Felt { before, during, after, .. } = felt;
+            let grown = felt.grown / MIB;
             let times = format!("p99 {before} / {during} / {after} us before, beside and after");
             stage.say(&format!("{}: {times}; {grown} MiB more", attack.name));
             stage.at_most("MiB grown", grown as f64);
@@ -112,7 +113,8 @@ fn play_one(
     daemon: &mut Daemon,
 ) -> anyhow::Result<Felt> {
     let before = patient.p99_us(Duration::from_secs(3))?;
-    let (memory, watch) = (held(daemon.pid())?.bytes, Watch::begin(daemon.pid()));
+    let memory = held(daemon.pid())?.bytes;
+    let watch = Watch::begin(daemon.pid());
     let (attacked, during) = scope(|scope| {
         let attacker = scope.spawn(|| (attack.run)(ground, random));
         let least = Instant::now() + Duration::from_secs(3); // Enough samples for a p99.

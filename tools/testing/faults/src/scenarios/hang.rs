@@ -47,7 +47,8 @@ impl Drop for Frozen<'_> {
 /// See the file.
 pub fn one_of_two(stage: &mut Stage) -> anyhow::Result<()> {
     let disk = FileSystem::make(stage.folder(), Kind::Ext4, DISK_BYTES)?;
-    let (healthy, hanging) = (stage.folder().join("healthy"), disk.path().join("data"));
+    let healthy = stage.folder().join("healthy");
+    let hanging = disk.path().join("data");
     let metrics = free_listener().local_addr()?;
     let mut launch = stage.launch("healthy");
     launch
@@ -65,7 +66,8 @@ pub fn one_of_two(stage: &mut Stage) -> anyhow::Result<()> {
         known::fill(&mut client, TOPIC, partition, 10)?;
     }
     let [well, ill] = [&healthy, &hanging].map(partitions_in);
-    let (well, ill) = (well?, ill?);
+    let well = well?;
+    let ill = ill?;
     ensure!(!well.is_empty() && !ill.is_empty(), "all partitions are on one disk");
 
     let address = daemon.address();
@@ -160,13 +162,15 @@ fn writes_until(
 ) -> anyhow::Result<(Duration, u64)> {
     let mut client = Client::connect(address, ANSWER_WITHIN)?;
     let batch = plain_batch(&[&vec![b'w'; VALUE_BYTES]]);
-    let (mut slowest, mut count) = (Duration::ZERO, 0);
+    let mut slowest = Duration::ZERO;
+    let mut count = 0;
     while Instant::now() < until {
         let began = Instant::now();
         let answer = produce(&mut client, TOPIC, partition, batch.clone())
             .with_context(|| format!("{TOPIC}-{partition}"))?;
         ensure!(answer.code == ErrorCode::None, "{TOPIC}-{partition}: {}", answer.code);
-        (slowest, count) = (slowest.max(began.elapsed()), count + 1);
+        slowest = slowest.max(began.elapsed());
+        count += 1;
         sleep(Duration::from_millis(50));
     }
     Ok((slowest, count))

@@ -44,7 +44,8 @@ pub fn files(stage: &mut Stage) -> anyhow::Result<()> {
     let mut launch = stage.launch("data");
     launch.under(under(FILES));
     let mut daemon = launch.start()?;
-    let (address, pid) = (daemon.address(), daemon.pid());
+    let address = daemon.address();
+    let pid = daemon.pid();
     let load = Load::start(address, Plan::default())?;
     load.wait_for_more(100, ANSWER_WITHIN)?;
     let mut early = Client::connect(address, ANSWER_WITHIN)?;

@@ -44,7 +44,8 @@ pub fn partitions(stage: &mut Stage) -> anyhow::Result<()> {
     daemon.kill()?;
 
     let daemon = launch.start()?;
-    let (pid, ready) = (daemon.pid(), daemon.ready_after);
+    let pid = daemon.pid();
+    let ready = daemon.ready_after;
     stage.at_most("seconds to ready", ready.as_secs_f64());
     let resumed = load.wait_for_more(500, READY_WITHIN)?;
     stage.at_most("seconds to writes after that", resumed.as_secs_f64());

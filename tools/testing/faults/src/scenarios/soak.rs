@@ -80,7 +80,8 @@ pub fn soak(stage: &mut Stage) -> anyhow::Result<()> {
     };
     let full = Load::start(proxy.address(), plan("full", Duration::ZERO))?;
     sleep(FULL_FOR);
-    let (rate, mean) = (full.acknowledged(), full.take_latencies().mean());
+    let rate = full.acknowledged();
+    let mean = full.take_latencies().mean();
     full.verdict()?;
     // Clients that pause as long as they wait make half the load.
     let load = Load::start(proxy.address(), plan("soak", Duration::from_micros(mean as u64)))?;
@@ -213,7 +214,8 @@ fn flat(stage: &mut Stage, seen: &Seen) -> anyhow::Result<()> {
         let mean = |half: &[&Sample]| {
             half.iter().map(|it| of(&it.held) as f64).sum::<f64>() / half.len() as f64
         };
-        let (first, second) = (mean(first), mean(second));
+        let first = mean(first);
+        let second = mean(second);
         stage.at_most(what, second);
         ensure!(second <= first + more_max, "{what}: {first:.1} on the average, then {second:.1}");
     }

@@ -93,7 +93,8 @@ pub fn full(stage: &mut Stage) -> anyhow::Result<()> {
         loop {
             sleep(Duration::from_secs(1));
             load.check()?;
-            let (now, refusals) = (load.acknowledged(), load.refusals());
+            let now = load.acknowledged();
+            let refusals = load.refusals();
             let told =
                 refusals.iter().any(|it| it.starts_with("produce: ") && it.contains("STORAGE"));
             if now == before && told {

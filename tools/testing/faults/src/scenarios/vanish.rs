@@ -38,7 +38,8 @@ pub fn resets(stage: &mut Stage) -> anyhow::Result<()> {
     let mut launch = stage.launch("data");
     launch.set("flowstone.memory.bytes", &CACHES_BYTES.to_string());
     let mut daemon = launch.start()?;
-    let (address, pid) = (daemon.address(), daemon.pid());
+    let address = daemon.address();
+    let pid = daemon.pid();
     let load = Load::start(address, Plan::default())?;
     load.wait_for_more(500, ANSWER_WITHIN)?;
     let before = held(pid)?;
@@ -71,7 +72,8 @@ pub fn half_open(stage: &mut Stage) -> anyhow::Result<()> {
         .set("connections.max.idle.ms", &IDLE_MS_MAX.to_string())
         .set("flowstone.memory.bytes", &CACHES_BYTES.to_string());
     let mut daemon = launch.start()?;
-    let (address, pid) = (daemon.address(), daemon.pid());
+    let address = daemon.address();
+    let pid = daemon.pid();
     let load = Load::start(address, Plan::default())?;
     load.wait_for_more(500, ANSWER_WITHIN)?;
     let before = held(pid)?;

@@ -124,7 +124,8 @@ fn write(address: SocketAddr, topic: &str, partition: i32) -> anyhow::Result<Vec
     while let Ok(answer) = produce(&mut client, topic, partition, batch.clone()) {
         match answer.code {
             ErrorCode::None => {
-                let (base_offset, at) = (answer.base_offset, Instant::now());
+                let base_offset = answer.base_offset;
+                let at = Instant::now();
                 acked.push(Acked { partition, base_offset, at });
             }
             code if code.is_retriable() => sleep(Duration::from_millis(5)),

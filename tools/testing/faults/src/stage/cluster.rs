@@ -117,7 +117,8 @@ impl Cluster {
             let own = folder.join(format!("node-{id}"));
             fs::create_dir_all(&own)?;
             let data = disks.get(&id).map_or(own.as_path(), FileSystem::path).join("data");
-            let (mut roles, mut listeners) = (Vec::new(), Vec::new());
+            let mut roles = Vec::new();
+            let mut listeners = Vec::new();
             for (role, name, all) in
                 [("broker", "PLAINTEXT", &brokers), ("controller", "CONTROLLER", &controllers)]
             {
@@ -141,7 +142,8 @@ impl Cluster {
             keys.extend(settings.iter().cloned());
             let mut text = String::new();
             keys.iter().try_for_each(|(key, value)| writeln!(text, "{key}={value}"))?;
-            let (config, log) = (own.join("server.properties"), own.join("flowstoned.log"));
+            let config = own.join("server.properties");
+            let log = own.join("flowstoned.log");
             fs::write(&config, text)?;
             let mut launch = Launch::of_node(flowstoned, config.clone(), data, log, address);
             if let Some(network) = &network {
@@ -222,7 +224,8 @@ impl Cluster {
         for &id in ids {
             let node = self.node(id);
             assert!(node.daemon.is_none(), "node {id} runs");
-            (node.daemon, node.is_frozen) = (Some(node.launch.begin()?), false);
+            node.daemon = Some(node.launch.begin()?);
+            node.is_frozen = false;
         }
         for &id in ids {
             let daemon = self.node(id).daemon.as_mut().expect("it was started");

@@ -53,7 +53,8 @@ impl Launch {
         log: PathBuf,
         address: SocketAddr,
     ) -> Self {
-        let (flowstoned, config) = (flowstoned.to_owned(), Some(config));
+        let flowstoned = flowstoned.to_owned();
+        let config = Some(config);
         Self { flowstoned, data, log, address, settings: Vec::new(), config, under: Vec::new() }
     }
 

@@ -54,7 +54,8 @@ impl Drop for Delay {
 }
 
 fn carry(mut device: &File, by: Duration, over: &AtomicBool) {
-    let (mut queue, mut buffer) = (VecDeque::new(), vec![0; 64 << 10]);
+    let mut queue = VecDeque::new();
+    let mut buffer = vec![0; 64 << 10];
     while !over.load(Ordering::Relaxed) {
         if poll(&mut [PollFd::new(&device, PollFlags::IN)], Some(&TICK)) == Ok(1)
             && let Ok(len) = device.read(&mut buffer)

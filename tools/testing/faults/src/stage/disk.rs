@@ -138,7 +138,8 @@ impl Disk {
         const STEP: usize = 1 << 20;
         let mut faults = self.state.faults();
         let mut window = vec![0; STEP + wanted.len()];
-        let (mut at, mut copies) = (0, 0);
+        let mut at = 0;
+        let mut copies = 0;
         while at < self.state.bytes {
             let len = window.len().min((self.state.bytes - at) as usize);
             self.state.read(&faults, at, &mut window[..len])?;
@@ -183,7 +184,8 @@ impl State {
         let end = offset + to.len() as u64;
         for (block, bytes) in faults.cache.range(offset / BLOCK..end.div_ceil(BLOCK)) {
             let start = block * BLOCK;
-            let (from, until) = (start.max(offset), (start + BLOCK).min(end));
+            let from = start.max(offset);
+            let until = (start + BLOCK).min(end);
             let part = &bytes[(from - start) as usize..(until - start) as usize];
             to[(from - offset) as usize..(until - offset) as usize].copy_from_slice(part);
         }
@@ -191,9 +193,11 @@ impl State {
     }
 
     fn write(&self, faults: &mut Faults, offset: u64, data: &[u8]) -> io::Result<()> {
-        let (mut at, mut data) = (offset, data);
+        let mut at = offset;
+        let mut data = data;
         while !data.is_empty() {
-            let (block, within) = (at / BLOCK, (at % BLOCK) as usize);
+            let block = at / BLOCK;
+            let within = (at % BLOCK) as usize;
             let len = data.len().min(BLOCK as usize - within);
             let mut bytes = vec![0; BLOCK as usize].into_boxed_slice();
             if len < BLOCK as usize {
@@ -201,7 +205,8 @@ impl State {
             }
             bytes[within..within + len].copy_from_slice(&data[..len]);
             faults.cache.insert(block, bytes);
-            (at, data) = (at + len as u64, &data[len..]);
+            at += len as u64;
+            data = &data[len..];
         }
         Ok(())
     }

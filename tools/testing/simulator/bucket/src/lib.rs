@@ -230,15 +230,14 @@ impl Bucket {
     /// Lists one page. As in Amazon S3, a page may have few keys or none, although another follows.
     fn list(&self, Request { key: prefix, values, .. }: &Request) -> String {
         let after = values.get("continuation-token").or(values.get("start-after"));
-        let (objects, mut text) = (self.objects.borrow(), String::new());
+        let objects = self.objects.borrow();
+        let mut text = String::new();
         let all = objects.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(prefix));
         let page: Vec<_> =
             all.filter(|(key, _)| Some(*key) > after).take(self.page_keys.get()).collect();
         for (key, object) in page.iter().filter(|(_, object)| object.listed_from <= now()) {
-            let (size, time) = (
-                object.bytes.len(),
-                jiff::Timestamp::from_millisecond(object.modified.0).unwrap_or_default(),
-            );
+            let size = object.bytes.len();
+            let time = jiff::Timestamp::from_millisecond(object.modified.0).unwrap_or_default();
             _ = write!(
                 text,
                 "<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>{time}</LastModified></Contents>"

@@ -30,7 +30,8 @@ impl RecordId {
     pub fn of(value: &[u8]) -> Option<Self> {
         let (producer, rest) = value.split_first_chunk()?;
         let (number, filler) = rest.split_first_chunk()?;
-        let (producer, number) = (u32::from_be_bytes(*producer), u32::from_be_bytes(*number));
+        let producer = u32::from_be_bytes(*producer);
+        let number = u32::from_be_bytes(*number);
         let id = Self { producer, number };
         let is_own = |(index, part): (u64, &[u8])| id.mixed(index).to_be_bytes().starts_with(part);
         (0..).zip(filler.chunks(8)).all(is_own).then_some(id)

@@ -133,7 +133,9 @@ fn nothing_is_deleted_too_early() {
 #[test]
 fn keys_headers_and_times_belong_to_a_record() {
     let record = (0..1000).map(|number| id(1, number)).find(|it| it.headers().len() > 1).unwrap();
-    let (key, value, headers) = (record.key(), record.value(9), record.headers());
+    let key = record.key();
+    let value = record.value(9);
+    let headers = record.headers();
     let headers: Vec<_> =
         headers.iter().map(|(name, value)| (name.as_bytes(), value.as_deref())).collect();
     let mut history = PartitionHistory::default();

@@ -107,7 +107,8 @@ impl Life {
     pub fn play(seed: u64, moments_max: usize, stats: &mut Stats) -> (Self, Vec<Moment>) {
         let world = World::new(seed);
         let broker = Dev::new(&world, MEMORY_BYTES);
-        let (control, machine) = (world.control(), broker.machine);
+        let control = world.control();
+        let machine = broker.machine;
         let shards = 1 + (world.random() % 2) as usize;
         world.record_some(machine, moments_max);
         let deeds = world.run(async move {
@@ -115,7 +116,8 @@ impl Life {
             for _ in 0..3 {
                 let mut asker = Asker::start(&broker, shards);
                 for _ in 0..DEEDS {
-                    let (shown, number) = (Shown::after(&deeds), deeds.len() as u64);
+                    let shown = Shown::after(&deeds);
+                    let number = deeds.len() as u64;
                     let deed = draw(&control, &shown);
                     deeds.push(deed);
                     control.mark(machine, 2 * number + 1);
@@ -145,13 +147,16 @@ impl Life {
     fn once(&self, image: &Image, more: &[Deed], record: bool) -> (Shown, Image, Vec<Moment>) {
         let world = World::new(self.seeds.next());
         let broker = Dev::new(&world, MEMORY_BYTES);
-        let (control, machine) = (world.control(), broker.machine);
+        let control = world.control();
+        let machine = broker.machine;
         world.insert_disk(machine, image);
         if record {
             world.record_some(machine, MOMENTS_IN_RECOVERY);
         }
         world.set_time_limit(world.now().after(ANSWERS_WITHIN));
-        let (shards, done, more) = (self.shards, self.deeds.len() as u64, more.to_vec());
+        let shards = self.shards;
+        let done = self.deeds.len() as u64;
+        let more = more.to_vec();
         let found = world.run(async move {
             let mut asker = Asker::start(&broker, shards);
             let look = async {
@@ -255,7 +260,8 @@ impl Asker {
                 link.have_done(8, &request, produce_error).await;
             }
             Deed::Commit(topic) => {
-                let (position, name) = (shown.topics[&topic].len() as i64, name(topic));
+                let position = shown.topics[&topic].len() as i64;
+                let name = name(topic);
                 link.have_done(3, &find_coordinator_request(&name), |it| it.error_code).await;
                 let request = commit_request(&name, &name, 0, position);
                 link.have_done(7, &request, |it| it.topics[0].partitions[0].error_code).await;
@@ -270,7 +276,8 @@ impl Asker {
 
     /// All that there is to see.
     async fn look(&mut self) -> Shown {
-        let (mut shown, all) = (Shown::default(), MetadataRequest::default().with_topics(None));
+        let mut shown = Shown::default();
+        let all = MetadataRequest::default().with_topics(None);
         for name in
             self.link.have_done(12, &all, |_| 0).await.topics.into_iter().filter_map(|it| it.name)
         {

@@ -42,7 +42,8 @@ impl Record {
     /// The batch.
     pub fn batch(self, plan: &Plan) -> Checked {
         let number = i64::from(self.number);
-        let (bytes, time) = (plan.bytes(self.partition, number), plan.time(self.partition, number));
+        let bytes = plan.bytes(self.partition, number);
+        let time = plan.time(self.partition, number);
         let mut key = Vec::with_capacity(16);
         for part in [self.life, self.boot, self.partition, self.number] {
             key.extend_from_slice(&part.to_be_bytes());
@@ -123,10 +124,14 @@ fn once(
         world.record_some(machine, MOMENTS_IN_RECOVERY);
     }
     let found: Rc<RefCell<Option<Ends>>> = Rc::default();
-    let (place, control) = (found.clone(), world.control());
-    let (plan, known) = (plan.clone(), known.clone());
+    let place = found.clone();
+    let control = world.control();
+    let plan = plan.clone();
+    let known = known.clone();
     world.boot(machine, 1, move |_| {
-        let (place, plan, known) = (place.clone(), plan.clone(), known.clone());
+        let place = place.clone();
+        let plan = plan.clone();
+        let known = known.clone();
         let control = control.clone();
         async move {
             let ends = look(&plan, &known, way).await;
@@ -144,7 +149,8 @@ fn once(
 
 async fn look(plan: &Plan, known: &[Known], way: Way) -> Result<Ends, StorageError> {
     let (_dir, store) = open_store(plan).await?;
-    let (mut ends, mut open) = (Ends::new(), Vec::new());
+    let mut ends = Ends::new();
+    let mut open = Vec::new();
     for (partition, known) in (0..).zip(known) {
         let boot = if way == Way::GoesOn { JUDGE } else { JUDGE - 1 };
         let told = Told::new(drop);
@@ -181,7 +187,8 @@ async fn look(plan: &Plan, known: &[Known], way: Way) -> Result<Ends, StorageErr
     }
     if way == Way::GoesOn {
         for ((log, _), partition) in open.iter().zip(0..) {
-            let (end, known) = (log.log_end().0, &known[partition as usize]);
+            let end = log.log_end().0;
+            let known = &known[partition as usize];
             for number in end..end + i64::from(GOES_ON_FOR) {
                 let record =
                     Record { life: known.life, boot: JUDGE, partition, number: number as u32 };
@@ -206,7 +213,8 @@ async fn check_batches(
     known: &Known,
     partition: u32,
 ) -> Result<(), StorageError> {
-    let (mut next, end) = (log.log_start().0, log.log_end().0);
+    let mut next = log.log_start().0;
+    let end = log.log_end().0;
     while next < end {
         let read = log.read(Offset(next), Offset(end), 1 << 20, true).await.map_err(of_disk)?;
         let bytes: Bytes = read.parts.concat().into();
@@ -256,7 +264,8 @@ fn segments(plan: &Plan, image: &Image, ends: &Ends) -> BTreeMap<PathBuf, Vec<u8
     for (path, bytes) in &files {
         // A batch that is larger has a segment to itself.
         let first = plan.bytes(partition(path) as u32, base(path)) + RECORD_BYTES_MAX;
-        let (len, limit) = (bytes.len(), plan.config.segment_bytes as usize);
+        let len = bytes.len();
+        let limit = plan.config.segment_bytes as usize;
         let path = path.display();
         assert!(len <= limit.max(first), "{path} has {len} bytes, segment.bytes is {limit}");
     }

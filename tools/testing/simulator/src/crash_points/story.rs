@@ -242,7 +242,8 @@ impl Story {
     /// Plays the story of `seed`.
     pub fn play(seed: u64, moments_max: usize, stats: &mut Stats) -> (Self, Vec<Moment>) {
         let world = World::new(seed);
-        let (control, machine) = (world.control(), world.machine("node"));
+        let control = world.control();
+        let machine = world.machine("node");
         let plan = Rc::new(Plan::draw(&control));
         let known = vec![Known::default(); plan.partitions as usize];
         let books = Rc::new(Books {
@@ -349,7 +350,8 @@ async fn run(books: &Rc<Books>) -> Result<(), StorageError> {
     books.commits.watch(move || Some(watched.usage().commits));
     for partition in 0..plan.partitions {
         let log = open(books, &store, partition).await?;
-        let (books, store) = (books.clone(), store.clone());
+        let books = books.clone();
+        let store = store.clone();
         spawn(async move { write(&books, &store, partition, log).await });
     }
     serve(store, dir, 10).await
@@ -360,7 +362,8 @@ async fn open(
     store: &Store,
     partition: u32,
 ) -> Result<(Log, Rc<Told>), StorageError> {
-    let (life, boot) = (books.now.borrow()[partition as usize].life, books.boot.get());
+    let life = books.now.borrow()[partition as usize].life;
+    let boot = books.boot.get();
     let own = Rc::clone(books);
     let told = Told::new(move |end| {
         own.note(partition, |known| {
@@ -372,7 +375,8 @@ async fn open(
     let end = log.durable_end().0;
     books.note(partition, |known| {
         assert!(end >= known.acknowledged && end <= known.sent, "{end} while playing");
-        (known.acknowledged, known.sent) = (end, end);
+        known.acknowledged = end;
+        known.sent = end;
         known.boots.retain(|(from, _)| *from < end);
         known.boots.push((end, boot));
     });

@@ -84,14 +84,16 @@ impl Dev {
 
 /// Plays it.
 pub fn play(world: &World) -> Stats {
-    let (control, broker) = (world.control(), Dev::new(world, MEMORY_BYTES));
+    let control = world.control();
+    let broker = Dev::new(world, MEMORY_BYTES);
     control.lend_pages();
     let draw = |bound: u64| control.random() % bound;
     let shards = 1 + draw(3) as usize;
     // Segments that end every few batches, or never in a run's time.
     let segment_ms = [Some(60), Some(300), None, None, None, None][draw(6) as usize];
     let retention_ms = [Some(1_000 + draw(4_000)), None, None, None][draw(4) as usize];
-    let (has_crowd, pause_max) = (draw(4) == 0, Duration::from_millis(15 + 2 * draw(6)));
+    let has_crowd = draw(4) == 0;
+    let pause_max = Duration::from_millis(15 + 2 * draw(6));
     let configs = [("segment.ms", segment_ms), ("retention.ms", retention_ms)];
     let configs = configs.into_iter().filter_map(|(key, ms)| Some((key, ms?.to_string())));
     let codecs = [Codec::None, Codec::None, Codec::None, Codec::Lz4, Codec::Zstd, Codec::Snappy];
@@ -113,12 +115,14 @@ pub fn play(world: &World) -> Stats {
     let workload = Workload::new(world.control(), plan, &[broker.address]);
     let clients: Vec<_> =
         workload.clients().into_iter().map(|c| (world.machine("client"), c)).collect();
-    let (machine, others) = (broker.machine, clients.iter().map(|it| it.0).collect::<Vec<_>>());
+    let machine = broker.machine;
+    let others = clients.iter().map(|it| it.0).collect::<Vec<_>>();
     world.run(async move {
         let commits = Commits::default();
         let boot = || {
             workload.hurry(Duration::ZERO);
-            let (boot, commits) = (broker.boot(shards, QUICK), commits.clone());
+            let boot = broker.boot(shards, QUICK);
+            let commits = commits.clone();
             boot.route_by(drawn_limits());
             let watch = move |probe: Probe| commits.watch(move || probe.commits());
             run(&control, machine, shards, boot, Rc::new(watch));
@@ -161,9 +165,11 @@ pub(super) fn run(
     boot: Arc<Boot>,
     started: Rc<dyn Fn(Probe)>,
 ) {
-    let (control, kept) = (control.clone(), Rc::new(boot));
+    let control = control.clone();
+    let kept = Rc::new(boot);
     control.clone().boot(machine, shards, move |shard| {
-        let (boot, control) = (Arc::clone(&kept), control.clone());
+        let boot = Arc::clone(&kept);
+        let control = control.clone();
         let started = Rc::clone(&started);
         async move {
             Arc::clone(&boot).run_probed(shard, &*started).await;

@@ -219,10 +219,12 @@ async fn run(outside: &Rc<Outside>, shard: usize) -> Result<(), StorageError> {
             continue;
         }
         for writer in 0..partition.writers.len() {
-            let (outside, open) = (Rc::clone(outside), Rc::clone(&open));
+            let outside = Rc::clone(outside);
+            let open = Rc::clone(&open);
             spawn(async move { outside.write(index, writer, &open).await });
         }
-        let (outside, open) = (Rc::clone(outside), Rc::clone(&open));
+        let outside = Rc::clone(outside);
+        let open = Rc::clone(&open);
         spawn(async move { outside.partitions[index].read(&open).await });
     }
     serve(store, dir, 100).await
@@ -293,7 +295,8 @@ impl Partition {
         let appended = match open.log.append(checked, Origin::Client, epoch, wall_clock()) {
             Ok(appended) => appended,
             Err(AppendError::Refused(refused)) => {
-                let (record, answer) = (batch.first(), refused.to_string());
+                let record = batch.first();
+                let answer = refused.to_string();
                 self.check(Err(Violation::Forgotten { record, answer }))
             }
             Err(AppendError::DiskFull | AppendError::Offline(_) | AppendError::Closed) => {
@@ -380,7 +383,8 @@ impl Partition {
 
     /// Reads everything and judges it; then what retention makes of it.
     async fn judge(&self, open: &Open) -> Result<(), StorageError> {
-        let (mut log, start) = (Vec::new(), self.history.borrow().start());
+        let mut log = Vec::new();
+        let start = self.history.borrow().start();
         let mut times = Vec::new();
         while start + (log.len() as i64) < open.log.durable_end().0 {
             let position = start + log.len() as i64;

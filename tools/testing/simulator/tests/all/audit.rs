@@ -34,7 +34,8 @@ async fn delete(broker: &Asker, names: impl IntoIterator<Item = String>) -> bool
 
 /// Proves the log. Returns the names in it, too.
 fn prove(files: &BTreeMap<PathBuf, Vec<u8>>) -> (Found, BTreeSet<String>) {
-    let (mut check, mut names) = (Check::new(&[]), BTreeSet::new());
+    let mut check = Check::new(&[]);
+    let mut names = BTreeSet::new();
     let is_log =
         |path: &Path| path.starts_with(DIR) && path.extension().is_some_and(|it| it == "jsonl");
     for (at, (path, bytes)) in files.iter().filter(|(path, _)| is_log(path)).enumerate() {

@@ -239,7 +239,8 @@ fn boot(
 }
 
 fn play(world: &World, lie: Lie) -> Stats {
-    let (machine, control) = (world.machine("toy"), world.control());
+    let machine = world.machine("toy");
+    let control = world.control();
     let address = SocketAddr::new(world.address(machine), 9092);
     let kept = Rc::new(RefCell::new(Kept::default()));
     // These two take many seeds, so they get a lighter load.

@@ -58,7 +58,8 @@ async fn are_all_in(broker: SocketAddr, dir: &str) -> bool {
 async fn move_by_chance(brokers: Vec<SocketAddr>, is_over: Rc<Cell<bool>>) {
     let draw = |bound: usize| random_u64() as usize % bound;
     while !is_over.get() {
-        let (broker, partition) = (brokers[draw(brokers.len())], draw(PARTITIONS as usize) as i32);
+        let broker = brokers[draw(brokers.len())];
+        let partition = draw(PARTITIONS as usize) as i32;
         ask_to_move(broker, TOPICS[draw(4) / 3], vec![partition], DIRS[draw(3)]).await;
         sleep(Duration::from_millis(draw(80) as u64)).await;
     }
@@ -163,7 +164,8 @@ fn assert_one_copy(control: &Control, machine: MachineId) {
 /// One node. Each record has one copy.
 fn alone(world: &World) -> Stats {
     let broker = Dev::new(world, 16 << 20);
-    let (machine, shards) = (broker.machine, 1 + world.random() as usize % 2);
+    let machine = broker.machine;
+    let shards = 1 + world.random() as usize % 2;
     let boot = move || {
         let set = [
             ("log.dirs", &*DIRS.join(",")),
@@ -180,10 +182,12 @@ fn cluster(world: &World) -> Stats {
     let properties = format!("log.dirs={}\n{SHORT_SESSIONS}", DIRS.join(","));
     let members = members_with(world, 3, true, &properties, || 1);
     let target = |member: &Member| -> Target {
-        let (member, control) = (member.clone(), world.control());
+        let member = member.clone();
+        let control = world.control();
         (member.machine, Box::new(move || member.boot(&control)))
     };
-    let (targets, control) = (members.iter().map(target).collect(), world.control());
+    let targets = members.iter().map(target).collect();
+    let control = world.control();
     play(world, targets, async move {
         for member in &members {
             member.format_others(&control, &DIRS[1..]).await;

@@ -124,7 +124,8 @@ fn a_consumer_gets_only_what_was_sent_and_committed() {
 
 #[test]
 fn a_group_has_its_last_commit_or_an_unanswered_one_and_goes_back_only_as_far_as_its_excuse() {
-    let (mut ledger, place) = (Ledger::default(), (T, "g"));
+    let mut ledger = Ledger::default();
+    let place = (T, "g");
     ledger.committed(place, 3, None);
     for offset in [50, 100] {
         ledger.committed(place, offset, Some(receipt(offset, Acks::All)));
@@ -159,7 +160,8 @@ fn removed_records_deleted_keys_and_refused_readers_stay_gone() {
 #[test]
 fn a_service_must_come_within_the_bound_while_it_is_expected() {
     for (why, rule) in [(Expected::Live, "Live"), (Expected::Honest, "Honest")] {
-        let (mut ledger, all) = (Ledger::default(), [(Service::Change, why)]);
+        let mut ledger = Ledger::default();
+        let all = [(Service::Change, why)];
         let bound = Duration::from_secs(5);
         assert_eq!(ledger.expect(&all, second(0), Instant::NEVER, bound), Ok(()));
         ledger.served(Service::Change);
@@ -172,7 +174,8 @@ fn a_service_must_come_within_the_bound_while_it_is_expected() {
 
 #[test]
 fn a_check_that_hangs_claims_nothing_until_it_ends() {
-    let (mut ledger, all) = (Ledger::default(), [(Service::Change, Expected::Honest)]);
+    let mut ledger = Ledger::default();
+    let all = [(Service::Change, Expected::Honest)];
     let bound = Duration::from_secs(5);
     assert_eq!(ledger.expect(&all, second(0), second(2), bound), Ok(()));
     assert_eq!(ledger.expect(&all, second(9), second(2), bound), Ok(()));

@@ -138,7 +138,8 @@ fn remedy(error: &io::Error) -> Option<&'static str> {
 }
 
 fn next_step(left: &mut VecDeque<Bytes>) -> Vec<Bytes> {
-    let (mut step, mut room) = (Vec::new(), STEP_BYTES);
+    let mut step = Vec::new();
+    let mut room = STEP_BYTES;
     while let Some(part) = left.pop_front_if(|part| part.len() <= room) {
         room -= part.len();
         step.push(part);

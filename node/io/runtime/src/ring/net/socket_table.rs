@@ -131,7 +131,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut server, peer) = listener.accept().unwrap();
-        let (table, own) = (SocketTable::open().unwrap(), server.local_addr().unwrap());
+        let table = SocketTable::open().unwrap();
+        let own = server.local_addr().unwrap();
         let read = || table.find(peer, own).unwrap().map(|found| found.read);
         server.write_all(&[7; 1000]).unwrap();
         assert_eq!(read(), Some(0));

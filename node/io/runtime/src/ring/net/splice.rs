@@ -114,7 +114,8 @@ impl Splicing {
             left.extend(some.map(|bytes| Part { bytes: bytes.clone(), is_worth_splicing }));
         }
         drop(parts);
-        let (mut sent, mut in_this_turn) = (Sent::default(), 0);
+        let mut sent = Sent::default();
+        let mut in_this_turn = 0;
         while !left.is_empty() {
             if socket.is_shut.get() {
                 return Err(shut_down());
@@ -154,7 +155,8 @@ impl Splicing {
         let socket = &self.sending.0;
         self.loans.end_those_read_if_due(socket.sent.get());
         let offer = socket.splice.offer.get().max(OFFER_BYTES_MIN);
-        let (mut lent, mut room) = (Vec::new(), offer);
+        let mut lent = Vec::new();
+        let mut room = offer;
         for part in left.iter().take(PARTS_MAX).take_while(|part| part.is_worth_splicing) {
             let Some(more) = Lent::of(part.bytes.slice(..part.bytes.len().min(room))) else {
                 break;
@@ -175,7 +177,8 @@ impl Splicing {
         let next = if taken.is_full { taken.bytes.max(offer / 2) } else { offer * 2 };
         socket.splice.offer.set(next.min(PIPE_BYTES));
         let start = socket.sent.get();
-        let (mut at, end) = (start, start + taken.bytes as u64);
+        let mut at = start;
+        let end = start + taken.bytes as u64;
         for part in lent {
             if at < end {
                 at = end.min(at + part.len() as u64);
@@ -200,7 +203,9 @@ fn is_worth_lending(stretch: &[Bytes]) -> bool {
 /// Copies the first part, and those behind it that are not worth splicing.
 fn copy(socket: &Socket, left: &VecDeque<Part>) -> io::Result<Taken> {
     let others = left.iter().skip(1).take_while(|part| !part.is_worth_splicing);
-    let (mut slices, mut offered, mut whole) = (Vec::new(), 0, 0);
+    let mut slices = Vec::new();
+    let mut offered = 0;
+    let mut whole = 0;
     for Part { bytes, .. } in left.front().into_iter().chain(others).take(PARTS_MAX) {
         let len = bytes.len().min(SEND_BYTES_MAX - offered);
         slices.push(IoSlice::new(&bytes[..len]));
@@ -306,7 +311,8 @@ impl Pipe {
     /// Passes as much of `parts` to the socket as it takes now. `is_all` says that no bytes follow them.
     fn pass(&self, parts: &[Lent], socket: &Socket, is_all: bool) -> Result<Taken, Failure> {
         let slices: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
-        let (pipe, vectors) = (self.writer.as_raw_fd(), slices.as_ptr().cast());
+        let pipe = self.writer.as_raw_fd();
+        let vectors = slices.as_ptr().cast();
         // SAFETY: an `IoSlice` is an `iovec`. The kernel only reads the bytes, and they are never written again.
         let piped = unsafe { libc::vmsplice(pipe, vectors, slices.len(), libc::SPLICE_F_NONBLOCK) };
         let piped = count(piped).map_err(Failure::Refused)?;
@@ -327,7 +333,8 @@ impl Pipe {
     }
 
     fn drain(&self, to: RawFd, bytes: usize, flags: u32) -> io::Result<usize> {
-        let (from, nowhere) = (self.reader.as_raw_fd(), ptr::null_mut());
+        let from = self.reader.as_raw_fd();
+        let nowhere = ptr::null_mut();
         let flags = flags | libc::SPLICE_F_NONBLOCK;
         // SAFETY: no pointer is passed.
         count(unsafe { libc::splice(from, nowhere, to, nowhere, bytes, flags) })

@@ -83,7 +83,9 @@ impl<'a> Comparison<'a> {
         if let Some(known) = self.branches.get(&of) {
             return Ok(Rc::clone(known));
         }
-        let (all, mut keys, mut distinct) = (of.branches(), HashSet::new(), Vec::new());
+        let all = of.branches();
+        let mut keys = HashSet::new();
+        let mut distinct = Vec::new();
         for branch in &all {
             let mut key = Vec::new();
             self.pay(1 + branch.write_key(&mut key) / 8)?;
@@ -100,13 +102,17 @@ impl<'a> Comparison<'a> {
     /// match, so branches in the same order take linear time.
     fn are_matched(&mut self, old: &[Shape<'a>], new: &[Shape<'a>]) -> Result<bool, TooComplex> {
         let is_old_shorter = old.len() <= new.len();
-        let (few, many) = (old.len().min(new.len()), old.len().max(new.len()));
+        let few = old.len().min(new.len());
+        let many = old.len().max(new.len());
         self.pay(many)?;
         // The partner of each branch, and the search and the branch that last reached each of the many.
-        let (mut of_few, mut of_many) = (vec![None; few], vec![None; many]);
-        let (mut reached, mut first) = (vec![(usize::MAX, 0); many], 0);
+        let mut of_few = vec![None; few];
+        let mut of_many = vec![None; many];
+        let mut reached = vec![(usize::MAX, 0); many];
+        let mut first = 0;
         for search in 0..few {
-            let (mut waiting, mut free) = (VecDeque::from([search]), None);
+            let mut waiting = VecDeque::from([search]);
+            let mut free = None;
             while free.is_none()
                 && let Some(one) = waiting.pop_front()
             {
@@ -117,7 +123,8 @@ impl<'a> Comparison<'a> {
                     } else if self.fits(old[writer], new[reader])? {
                         reached[other] = (search, one);
                         let Some(partner) = of_many[other] else {
-                            (free, first) = (Some(other), other + 1);
+                            free = Some(other);
+                            first = other + 1;
                             break;
                         };
                         waiting.push_back(partner);

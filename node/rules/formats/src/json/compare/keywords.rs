@@ -80,7 +80,8 @@ struct Items<'a> {
 
 impl<'a> Items<'a> {
     fn of(array: Subschema<'a>) -> Self {
-        let (items, additional) = (array.get("items"), array.get("additionalItems"));
+        let items = array.get("items");
+        let additional = array.get("additionalItems");
         if items.is_some_and(|it| it.value().kind() == Kind::Array) {
             return Self { all: None, tuple: array.list("items"), additional };
         }
@@ -212,8 +213,8 @@ impl<'a> Comparison<'a> {
     }
 
     fn objects(&mut self, old: Subschema<'a>, new: Subschema<'a>) -> Compared {
-        let (was_required, required) =
-            (self.names(old.keyword("required"))?, self.names(new.keyword("required"))?);
+        let was_required = self.names(old.keyword("required"))?;
+        let required = self.names(new.keyword("required"))?;
         for name in required.difference(&was_required) {
             if let (Some(_), Some(property)) =
                 (member(old, "properties", name), member(new, "properties", name))
@@ -266,7 +267,8 @@ impl<'a> Comparison<'a> {
         property: Subschema<'a>,
         is_required: bool,
     ) -> Compared {
-        let (place, rest) = (Place::Member("properties", name), self.other_property(old, name)?);
+        let place = Place::Member("properties", name);
+        let rest = self.other_property(old, name)?;
         if rest == Rest::Open {
             let kind = match (is_required, has_default(property)) {
                 _ if self.shape(property).class == Class::Empty => return Ok(()),
@@ -368,10 +370,8 @@ impl<'a> Comparison<'a> {
                 ),
                 (Some(before), false) => drop(self.descend(place, before, needed)?),
                 (before, true) => {
-                    let (old, new) = (
-                        self.names(before.map(Subschema::value))?,
-                        self.names(Some(needed.value()))?,
-                    );
+                    let old = self.names(before.map(Subschema::value))?;
+                    let new = self.names(Some(needed.value()))?;
                     let kind = match () {
                         () if new.is_subset(&old) => continue,
                         () if old.is_empty() => "DEPENDENCY_ARRAY_ADDED",

@@ -134,7 +134,9 @@ impl<'a> Comparison<'a> {
         is_trial: bool,
     ) -> Result<usize, TooComplex> {
         self.pay(1)?;
-        let (writer, reader, new) = (self.target(writer)?, self.target(reader)?, self.pairs.len());
+        let writer = self.target(writer)?;
+        let reader = self.target(reader)?;
+        let new = self.pairs.len();
         let pair = *self.places.entry((writer, reader)).or_insert(new);
         if pair == new {
             self.pay(PAIR_STEPS)?;
@@ -161,12 +163,14 @@ impl<'a> Comparison<'a> {
 
     /// Follows references. A cycle of them says nothing, and stays a reference.
     fn target(&mut self, mut shape: Shape<'a>) -> Result<Shape<'a>, TooComplex> {
-        let (mut marked, mut hops) = (shape, 0_usize);
+        let mut marked = shape;
+        let mut hops = 0_usize;
         while shape.class == Class::Ref
             && let Some(next) = shape.of.referred()
         {
             self.pay(1)?;
-            (shape, hops) = (self.shape(next), hops + 1);
+            shape = self.shape(next);
+            hops += 1;
             if shape == marked {
                 break;
             }

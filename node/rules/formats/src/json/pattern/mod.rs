@@ -180,7 +180,9 @@ impl Search<'_> {
         mut at: usize,
         end: Option<usize>,
     ) -> Result<Option<usize>, OutOfSteps> {
-        let (pattern, text, base) = (self.pattern, self.text, self.frames.len());
+        let pattern = self.pattern;
+        let text = self.text;
+        let base = self.frames.len();
         loop {
             self.pay(1)?;
             let here = next;
@@ -188,11 +190,14 @@ impl Search<'_> {
             let mut holds = true;
             match pattern.program[here] {
                 Instruction::Run { ref set, min, max } => {
-                    let (mut count, mut floor, start) = (0, at, at);
+                    let mut count = 0;
+                    let mut floor = at;
+                    let start = at;
                     while count < max
                         && let Some(length) = set.length_at(text, at)
                     {
-                        (count, at) = (count + 1, at + length);
+                        count += 1;
+                        at += length;
                         floor = if count == min { at } else { floor };
                     }
                     let lookups = at - start - count + usize::from(!set.properties.is_empty());
@@ -236,8 +241,9 @@ impl Search<'_> {
                 }
                 Instruction::Look { look, is_negated, exit } => {
                     let found = self.look(look, next, at)?;
-                    (holds, next, at) =
-                        (found.is_some() != is_negated, here + exit, found.unwrap_or(at));
+                    holds = found.is_some() != is_negated;
+                    next = here + exit;
+                    at = found.unwrap_or(at);
                 }
                 Instruction::Match if end.is_some_and(|end| end != at) => holds = false,
                 Instruction::Match => return Ok(Some(at)),
@@ -251,7 +257,8 @@ impl Search<'_> {
 
     /// Where the search goes on if the inner search succeeds.
     fn look(&mut self, look: Look, next: usize, at: usize) -> Result<Option<usize>, OutOfSteps> {
-        let (base, mut start) = (self.frames.len(), at);
+        let base = self.frames.len();
+        let mut start = at;
         let (mut reach, end) =
             if let Look::Behind(reach) = look { (reach, Some(at)) } else { (0, None) };
         loop {
@@ -266,7 +273,8 @@ impl Search<'_> {
             if reach == 0 || start == 0 {
                 return Ok(None);
             }
-            (reach, start) = (reach - 1, self.text.floor_char_boundary(start - 1));
+            reach -= 1;
+            start = self.text.floor_char_boundary(start - 1);
         }
     }
 
@@ -275,7 +283,9 @@ impl Search<'_> {
             match self.frames.pop()? {
                 Frame::Restore { register, value } => self.registers[register as usize] = value,
                 Frame::Choice { next, floor, at } => {
-                    let (next, floor, at) = (next as usize, floor as usize, at as usize);
+                    let next = next as usize;
+                    let floor = floor as usize;
+                    let at = at as usize;
                     if at > floor {
                         self.choice(next, floor, self.text.floor_char_boundary(at - 1));
                     }

@@ -109,7 +109,8 @@ impl<'a> Parser<'a> {
     }
 
     fn alternatives(&mut self, depth: usize) -> Parsed<Program> {
-        let (mut program, mut exits) = (Vec::new(), Vec::new());
+        let mut program = Vec::new();
+        let mut exits = Vec::new();
         loop {
             let mut branch = Vec::new();
             while !self.rest.is_empty() && !self.rest.starts_with(['|', ')']) {
@@ -176,7 +177,8 @@ impl<'a> Parser<'a> {
     }
 
     fn group(&mut self, depth: usize) -> Parsed<Program> {
-        let (outer, mut register) = (self.flags, None);
+        let outer = self.flags;
+        let mut register = None;
         let look = ["?=", "?!", "?<=", "?<!", "?>"].into_iter().find(|it| self.skips(it));
         if look.is_none() {
             let is_named = self.skips("?<") || self.skips("?P<");
@@ -231,7 +233,8 @@ impl<'a> Parser<'a> {
         {
             (*least, *most) = (min, max);
         } else {
-            let (register, length) = (self.two_registers(), body.len());
+            let register = self.two_registers();
+            let length = body.len();
             let head = Instruction::Loop { register, min, max, is_greedy, exit: length + 3 };
             let head = [Instruction::Enter(register), head, Instruction::Round(register)];
             body = around(head, body, Instruction::Back(length + 2));
@@ -312,7 +315,8 @@ impl<'a> Parser<'a> {
             }
             'x' => self.digits(2, 16),
             'u' => {
-                let (first, before) = (self.digits(4, 16)?, self.rest);
+                let first = self.digits(4, 16)?;
+                let before = self.rest;
                 if (0xd800..0xdc00).contains(&first)
                     && self.skips("\\u")
                     && let Some(second @ 0xdc00..0xe000) = self.digits(4, 16)
@@ -332,7 +336,8 @@ impl<'a> Parser<'a> {
         let name = if self.next()? == '{' { self.until("}") } else { letter };
         let name = name
             .filter(|it| it.bytes().all(|it| it.is_ascii_alphanumeric() || b"_=".contains(&it)));
-        let (name, negation) = (name.ok_or(UNKNOWN)?, if is_negated { "^" } else { "" });
+        let name = name.ok_or(UNKNOWN)?;
+        let negation = if is_negated { "^" } else { "" };
         let class = if POSIX_CLASSES.split(' ').any(|it| it == name) {
             format!("[[:{negation}{}:]]", name.to_ascii_lowercase())
         } else {

@@ -21,12 +21,15 @@ fn result(schema: &Schema) -> String {
 #[test]
 fn texts_refusals_and_verdicts_equal_those_of_java() {
     let longer = std::env::var("AVRO_PAIRS").map(|path| std::fs::read_to_string(path).unwrap());
-    let (mut pairs, mut compatible, mut differences) = (0, 0, Vec::new());
+    let mut pairs = 0;
+    let mut compatible = 0;
+    let mut differences = Vec::new();
     for line in longer.as_deref().unwrap_or(PAIRS).lines() {
         let columns: Vec<_> = line.split('\t').collect();
         let references = if columns[0].is_empty() { &[] } else { &columns[..1] };
         let [reader, writer] = [1, 2].map(|at| {
-            let (schema, java) = (compile(columns[at], references).ok(), columns[at + 2]);
+            let schema = compile(columns[at], references).ok();
+            let java = columns[at + 2];
             let own = schema.as_ref().map_or("!".to_owned(), result);
             if own != java && !(java == "!" && own.ends_with('!')) {
                 differences

@@ -40,12 +40,14 @@ fn a_chain_of_named_types_needs_no_deep_stack() {
             let next = if at == 0 { end.to_owned() } else { format!("R{}", at - 1) };
             record(&format!("R{at}"), &format!("{{'name':'f','type':'{next}'}}"))
         });
-        let (last, all) =
-            ("{'name':'last','type':'R9999'}", format!("{{'name':'all','type':[{links}]}}"));
+        let last = "{'name':'last','type':'R9999'}";
+        let all = format!("{{'name':'all','type':[{links}]}}");
         (record("R", &format!("{all},{last}")), record("R", &format!("{last},{all}")))
     };
-    let ((ints, forward), (longs, _)) = (chain("int"), chain("long"));
-    let (ints, longs) = (schema(&ints), schema(&longs));
+    let (ints, forward) = chain("int");
+    let (longs, _) = chain("long");
+    let ints = schema(&ints);
+    let longs = schema(&longs);
     assert_eq!(longs.incompatibilities(&ints), Ok(Vec::new()));
     let found = ints.incompatibilities(&longs).unwrap();
     assert!(found[0].description.contains("field f of R0: the reader's int"));

@@ -29,7 +29,9 @@ fn damaged(text: &str, other: &str, random: &mut Random) -> String {
 
 #[test]
 fn what_compiles_prints_a_text_that_prints_the_same_again() {
-    let (mut random, texts, mut compiled) = (random(), texts(), 0);
+    let mut random = random();
+    let texts = texts();
+    let mut compiled = 0;
     for _ in 0..1_500 {
         let original = *random.pick(&texts);
         let other = *random.pick(&texts);
@@ -93,7 +95,8 @@ fn value(schema: &avro::Schema, id: TypeId, depth: usize, random: &mut Random) -
 
 #[test]
 fn an_encoded_value_is_valid_and_no_part_of_it_is() {
-    let (mut random, mut encoded) = (random(), 0);
+    let mut random = random();
+    let mut encoded = 0;
     for text in texts() {
         let Some(schema) = compile(text, &[]).ok().filter(|it| it.check_new().is_ok()) else {
             continue;

@@ -48,7 +48,8 @@ false | {'type':'null'} | - | TYPE_CHANGED #/
 #[test]
 fn each_rule_holds_in_both_directions() {
     for [first, second, forward, back] in rows(PAIRS) {
-        let (one, other) = (schema(first), schema(second));
+        let one = schema(first);
+        let other = schema(second);
         let found = [differences(&one, &other), differences(&other, &one)];
         assert_eq!(found, [forward, back].map(|it| it.trim_matches('-')), "{first} {second}");
     }

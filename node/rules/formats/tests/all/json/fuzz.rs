@@ -19,7 +19,8 @@ const SCHEMA: &str = r"{D2020,'$id':'http://x.test/a/b','$dynamicAnchor':'t','ty
 fn mutated(random: &mut Random, text: &str) -> Vec<u8> {
     let mut bytes = json(text).into_bytes();
     for _ in 0..=random.below(2) {
-        let (at, from) = (random.below(bytes.len()), random.below(bytes.len()));
+        let at = random.below(bytes.len());
+        let from = random.below(bytes.len());
         match random.below(4) {
             0 => drop(bytes.remove(at)),
             1 => bytes[at] = bytes[from],
@@ -35,11 +36,13 @@ fn mutated(random: &mut Random, text: &str) -> Vec<u8> {
 
 #[test]
 fn the_parser_agrees_with_serde_json() {
-    let (mut random, any, mut valid) = (Random::new(1), super::schema("true"), 0);
+    let mut random = Random::new(1);
+    let any = super::schema("true");
+    let mut valid = 0;
     for _ in 0..5000 {
         let bytes = mutated(&mut random, VALUE);
-        let (text, expected) =
-            (String::from_utf8_lossy(&bytes), serde_json::from_slice::<Value>(&bytes));
+        let text = String::from_utf8_lossy(&bytes);
+        let expected = serde_json::from_slice::<Value>(&bytes);
         if expected.as_ref().is_err_and(|why| why.to_string().starts_with("number out of range")) {
             continue;
         }
@@ -59,7 +62,9 @@ fn the_parser_agrees_with_serde_json() {
 
 #[test]
 fn a_mutated_schema_prints_stably_and_can_read_itself() {
-    let (mut random, original, mut compiled) = (Random::new(2), super::schema(SCHEMA), 0);
+    let mut random = Random::new(2);
+    let original = super::schema(SCHEMA);
+    let mut compiled = 0;
     for _ in 0..600 {
         let text = String::from_utf8_lossy(&mutated(&mut random, SCHEMA)).into_owned();
         let Ok(schema) = Schema::compile(Format::Json, &text, &[]) else { continue };
@@ -94,7 +99,8 @@ fn the_matcher_agrees_with_the_crate_regex() {
     let mut random = Random::new(3);
     for _ in 0..300 {
         let text = format!("{}{}$", random.pick(&["", "^"]), any_pattern(&mut random, 2));
-        let (ours, theirs) = (pattern(&text), regex::Regex::new(&text).unwrap());
+        let ours = pattern(&text);
+        let theirs = regex::Regex::new(&text).unwrap();
         for _ in 0..10 {
             let value: String =
                 (0..random.below(5)).map(|_| *random.pick(&['a', 'b', 'é'])).collect();
@@ -106,7 +112,8 @@ fn the_matcher_agrees_with_the_crate_regex() {
 #[test]
 fn no_pattern_panics() {
     let pieces: Vec<_> = r"( ) (?<= (?! (?> (?<n> \k<n> \1 [ ] ^ $ - | * + ? {2} {1, \ \Q \E \u d83d \b \D é a . (?i)".split(' ').collect();
-    let (mut random, mut valid) = (Random::new(4), 0);
+    let mut random = Random::new(4);
+    let mut valid = 0;
     for _ in 0..3000 {
         let schema =
             pattern(&(0..random.below(8)).map(|_| *random.pick(&pieces)).collect::<String>());

@@ -33,7 +33,8 @@ fn a_schema_of_a_mebibyte_with_10_000_properties_works() {
             joined(10_000, |at| format!("'p{at}'"))
         )
     };
-    let (text, numbers) = (json(&with("integer")), schema(&with("number")));
+    let text = json(&with("integer"));
+    let numbers = schema(&with("number"));
     let integers = schema(&text);
     assert!(
         text.len() > 1 << 20 && (text.len()..20 * text.len()).contains(&integers.memory_bytes())
@@ -74,8 +75,8 @@ fn a_ladder_of_branches_runs_out_of_steps_also_below_not() {
 
 #[test]
 fn long_chains_and_cycles_need_no_stack() {
-    let (integers, numbers) =
-        (chain(5000, "NEXT", "{'type':'integer'}"), chain(5000, "NEXT", "{'type':'number'}"));
+    let integers = chain(5000, "NEXT", "{'type':'integer'}");
+    let numbers = chain(5000, "NEXT", "{'type':'number'}");
     assert_eq!(validate(&integers, "1"), Ok(()));
     assert_eq!(differences(&numbers, &integers), "TYPE_NARROWED #/");
 
@@ -115,8 +116,8 @@ fn levels_are_limited() {
 fn patterns_have_limits_of_steps_and_size() {
     let hostile = "a".repeat(40);
     assert_is_too_complex(&schema("{'not':{'pattern':'(a+)+b'}}"), &format!("'{hostile}'"));
-    let (writer, reader) =
-        (format!("{{'properties':{{'{hostile}':true}}}}"), "{'patternProperties':{'(a+)+b':true}}");
+    let writer = format!("{{'properties':{{'{hostile}':true}}}}");
+    let reader = "{'patternProperties':{'(a+)+b':true}}";
     assert_eq!(schema(reader).incompatibilities(&schema(&writer)), Err(TooComplex));
 
     let repeated = pattern("^(?:.{1,9999}){1,9999}$");

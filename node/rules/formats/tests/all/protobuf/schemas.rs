@@ -245,16 +245,19 @@ fn check_printing(text: &str) -> bool {
 
 #[test]
 fn a_changed_file_is_refused_or_prints_the_same_again() {
-    let (mut random, mut compiled) = (Random::new(1), 0);
+    let mut random = Random::new(1);
+    let mut compiled = 0;
     for text in [ORDER, LEGACY] {
         let bytes = STANDARD.decode(descriptor(text)).unwrap();
         let words: Vec<_> = text.split_inclusive([' ', ';', '{', '}']).collect();
         for _ in 0..600 {
-            let (mut bytes, mut changed) = (bytes.clone(), words.clone());
+            let mut bytes = bytes.clone();
+            let mut changed = words.clone();
             let at = random.below(bytes.len());
             bytes[at] = if random.one_in(2) { random.bits() as u8 } else { bytes[at] ^ 1 };
             compiled += usize::from(check_printing(&STANDARD.encode(bytes)));
-            let (at, from) = (random.below(words.len() - 6), random.below(words.len() - 6));
+            let at = random.below(words.len() - 6);
+            let from = random.below(words.len() - 6);
             changed.splice(
                 at..at + random.below(3),
                 words[from..from + random.below(6)].iter().copied(),

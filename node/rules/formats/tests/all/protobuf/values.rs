@@ -9,7 +9,8 @@ use super::{LEGACY, ORDER, compile, first};
 
 #[test]
 fn a_refusal_names_the_field() {
-    let (order, legacy) = (compile(ORDER), compile(LEGACY));
+    let order = compile(ORDER);
+    let legacy = compile(LEGACY);
     let valid: [(_, &[u8]); 3] = [
         (
             &order,
@@ -45,7 +46,8 @@ fn a_refusal_names_the_field() {
 
 #[test]
 fn json_is_encoded_as_by_a_serializer() {
-    let (order, legacy) = (compile(ORDER), compile(LEGACY));
+    let order = compile(ORDER);
+    let legacy = compile(LEGACY);
     let cases: [(_, _, &[u8]); 6] = [
         (&order, r#"{"state":"NEW","id":"0","photo":"","card":null,"codes":[]}"#, b"\x18\0"),
         (
@@ -110,7 +112,8 @@ fn an_independent_parser_reads_each_valid_value() {
     let message = pool.get_message_by_name("shop.v1.Order").unwrap();
     let json = r#"{"id":300,"items":[{"sku":"Köln","price":1}],"by_name":{"k":{"sku":"s"}},"note":{"marks":[1]},"codes":[7],"flags":{"1":true}}"#;
     let value = schema.encode(json, None).unwrap().split_off(1);
-    let (mut random, mut valid) = (Random::new(1), 0);
+    let mut random = Random::new(1);
+    let mut valid = 0;
     for _ in 0..5000 {
         let mut bytes = value[..value.len() - random.below(2) * random.below(value.len())].to_vec();
         let at = random.below(bytes.len());

@@ -41,7 +41,8 @@ pub fn nodes(ids: &[i32]) -> Vec<NodeId> {
 }
 
 pub fn told(leader: i32, epoch: i32, partition_epoch: i32, replicas: &[i32], isr: &[i32]) -> Told {
-    let (replicas, isr) = (nodes(replicas), nodes(isr));
+    let replicas = nodes(replicas);
+    let isr = nodes(isr);
     Told { leader, epoch, partition_epoch, replicas, adding: Vec::new(), isr, recovering: false }
 }
 
@@ -211,7 +212,8 @@ impl Sut {
 
     /// Out of range, and told the leader's.
     pub fn leader_range(&mut self, start: i64, end: i64) -> Effects {
-        let (asked, mut effects) = (self.position(), Vec::new());
+        let asked = self.position();
+        let mut effects = Vec::new();
         self.replica.fetch_failed(&asked, FetchError::OffsetOutOfRange, self.now, &mut effects);
         effects.clear();
         let range = LeaderRange { start: Offset(start), end: Offset(end) };

@@ -39,7 +39,8 @@ struct Shared {
 impl Changes {
     /// Asks the brokers in turn.
     pub fn begin(cluster: &Cluster) -> Self {
-        let (shared, brokers) = (Arc::new(Shared::default()), cluster.brokers.clone());
+        let shared = Arc::new(Shared::default());
+        let brokers = cluster.brokers.clone();
         let theirs = Arc::clone(&shared);
         Self { shared, thread: Some(std::thread::spawn(move || create(&theirs, &brokers))) }
     }
@@ -88,7 +89,8 @@ fn value(number: usize) -> String {
 }
 
 fn create(shared: &Shared, brokers: &BTreeMap<i32, SocketAddr>) -> anyhow::Result<BTreeSet<usize>> {
-    let (mut acknowledged, mut told) = (BTreeSet::new(), BTreeMap::new());
+    let mut acknowledged = BTreeSet::new();
+    let mut told = BTreeMap::new();
     let placement = Placement::Spread { partitions: PARTITIONS as i32, replicas: 3 };
     for (number, (id, address)) in brokers.iter().cycle().enumerate() {
         if shared.is_over.load(Ordering::Relaxed) {

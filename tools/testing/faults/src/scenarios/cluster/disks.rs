@@ -60,7 +60,8 @@ pub fn replaced(stage: &mut Stage) -> anyhow::Result<()> {
 
         let pair = without(&cluster.broker_ids(), &[restored]);
         cluster.kill(&pair)?;
-        let (one, other) = (data(&cluster, pair[0]), data(&cluster, pair[1]));
+        let one = data(&cluster, pair[0]);
+        let other = data(&cluster, pair[1]);
         let swap = || {
             let moves = [(&one, &aside), (&other, &one), (&aside, &other)];
             moves.into_iter().try_for_each(|(from, to)| fs::rename(from, to))
@@ -108,7 +109,8 @@ pub fn slow(stage: &mut Stage) -> anyhow::Result<()> {
         cluster.disks[&SLOW].beneath().slow_down(Duration::ZERO);
         loads[0].wait_for_all(PATIENCE)?;
 
-        let (began, hangs_for) = (Instant::now(), HANGS_FOR[round.min(1)]);
+        let began = Instant::now();
+        let hangs_for = HANGS_FOR[round.min(1)];
         cluster.disks[&SLOW].beneath().hang_until(began + hangs_for);
         admin::isr_is(&mut cluster, 4, LEDGER, &[4, 5])?;
         stage.within("seconds to leave the ISR", began.elapsed(), LAG_MAX + NOTICED_WITHIN);

@@ -61,7 +61,8 @@ fn replicas_are_equal(cluster: &Cluster, partitions: &Partitions) -> anyhow::Res
         for (index, state) in states.iter().enumerate() {
             let name = format!("{topic}-{index}");
             let log = |id: i32| segments(&cluster.launch(id).data().join(&name));
-            let (first, theirs) = (state.replicas[0], log(state.replicas[0])?);
+            let first = state.replicas[0];
+            let theirs = log(state.replicas[0])?;
             for &id in &state.replicas[1..] {
                 let own = log(id)?;
                 let equal = theirs.iter().zip(&own).take_while(|(a, b)| a == b).count();
@@ -117,7 +118,9 @@ fn last_agreed(own: &Images, theirs: &Images, committed: i64) -> Option<i64> {
 
 /// The image at the end of the newest snapshot, and at the end of each batch behind it.
 fn images(folder: &Path) -> anyhow::Result<Images> {
-    let (mut end, mut epoch, mut image) = (0, 0, Image::default());
+    let mut end = 0;
+    let mut epoch = 0;
+    let mut image = Image::default();
     if let Some(path) = files(folder, "checkpoint")?.last() {
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         let (named_end, named_epoch) = name.split_once('-').context("a snapshot has no epoch")?;
@@ -168,7 +171,8 @@ mod tests {
         let log = |epochs: &[i32]| -> Images {
             (1..).zip(epochs).map(|(end, epoch)| (end, (*epoch, Image::default()))).collect()
         };
-        let (resigned, successor) = (log(&[4, 4, 4]), log(&[4, 4, 5, 5]));
+        let resigned = log(&[4, 4, 4]);
+        let successor = log(&[4, 4, 5, 5]);
         assert_eq!(last_agreed(&resigned, &successor, 1), Some(2));
         assert_eq!(last_agreed(&resigned, &successor, 3), Some(3));
     }

@@ -117,13 +117,15 @@ fn unreplicated(cluster: &mut Cluster) -> anyhow::Result<()> {
 /// S29: two topics on the same two brokers. Only one of them allows an unclean election.
 pub fn unclean(stage: &mut Stage) -> anyhow::Result<()> {
     let (mut cluster, load) = start_loaded(stage, Layout::separate())?;
-    let (ahead, behind) = (4, 5);
+    let ahead = 4;
+    let behind = 5;
     for (topic, allows) in [("unclean", "true"), ("clean", "false")] {
         let configs = [("unclean.leader.election.enable", allows), ("min.insync.replicas", "1")];
         let configs = configs.map(|(key, value)| (key, value.to_owned()));
         admin::create(&mut cluster, topic, &Placement::On(vec![vec![ahead, behind]]), &configs)?;
     }
-    let (mut unclean, mut clean) = (Promised::new("unclean"), Promised::new("clean"));
+    let mut unclean = Promised::new("unclean");
+    let mut clean = Promised::new("clean");
     for _ in 0..stage.rounds(1, 2) {
         (0..RECORDS).try_for_each(|_| unclean.write(&mut cluster))?;
         let common = single::read(&mut cluster, "unclean")?.len() as i64;
@@ -167,8 +169,8 @@ fn consumer_is_told(cluster: &Cluster, position: i64, epoch: i32, end: i64) -> a
     let answer = response.responses.first().and_then(|topic| topic.partitions.first());
     let answer = answer.context("no answer of the partition")?;
     let told = answer.diverging_epoch.end_offset;
-    let (error, has_records) =
-        (code(answer.error_code), answer.records.iter().any(|it| !it.is_empty()));
+    let error = code(answer.error_code);
+    let has_records = answer.records.iter().any(|it| !it.is_empty());
     ensure!(
         told == end && !has_records,
         "a fetch says that logs part at {told} ({error}), not at {end}"

@@ -121,7 +121,8 @@ pub fn restart(stage: &mut Stage) -> anyhow::Result<()> {
     sleep(IDLE_FOR);
     for ((id, pid), before) in pids.into_iter().zip(before) {
         let share = cpu(pid)?.saturating_sub(before).as_secs_f64() / IDLE_FOR.as_secs_f64();
-        let (held, mappings) = (held(pid)?, mappings(pid)?);
+        let held = held(pid)?;
+        let mappings = mappings(pid)?;
         stage.at_most("files", held.files as f64);
         stage.at_most("mappings", mappings as f64);
         stage.at_most("MiB resident", (held.bytes / MIB) as f64);
@@ -246,7 +247,8 @@ pub fn takeover(stage: &mut Stage) -> anyhow::Result<()> {
 pub fn quiet(stage: &mut Stage) -> anyhow::Result<()> {
     let layout = Layout { voters: vec![1], ..Layout::separate() }.set("flowstone.shards", "1");
     let mut cluster = start(stage, with_memory(stage, layout))?;
-    let (few, all) = (OF_TOPIC.min(stage.partitions()), stage.partitions());
+    let few = OF_TOPIC.min(stage.partitions());
+    let all = stage.partitions();
     create(&mut cluster, 0..few)?;
     let (_, among_few) = idle_and_write(stage, &mut cluster, few)?;
     let beside = write_beside_creation(stage, &mut cluster, few..all)?;
@@ -302,7 +304,8 @@ fn write_beside_creation(
     cluster: &mut Cluster,
     new: Range<u32>,
 ) -> anyhow::Result<Duration> {
-    let (mut write, is_over) = (writer(cluster, 0, QUIET_WRITES)?, AtomicBool::new(false));
+    let mut write = writer(cluster, 0, QUIET_WRITES)?;
+    let is_over = AtomicBool::new(false);
     let began = Instant::now();
     let mut took = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -317,7 +320,9 @@ fn write_beside_creation(
         created.and(writer.join().expect("the writer returns its errors"))
     })?;
     took.sort_unstable();
-    let (all, median, longest) = (began.elapsed(), took[took.len() / 2], took[took.len() - 1]);
+    let all = began.elapsed();
+    let median = took[took.len() / 2];
+    let longest = took[took.len() - 1];
     stage.say(&format!(
         "created in {all:.1?}: a write takes {median:.1?}, the longest {longest:.1?}"
     ));
@@ -330,7 +335,8 @@ fn idle_and_write(
     cluster: &mut Cluster,
     count: u32,
 ) -> anyhow::Result<(f64, Duration)> {
-    let (ids, mut write) = (cluster.broker_ids(), writer(cluster, 0, QUIET_WRITES)?);
+    let ids = cluster.broker_ids();
+    let mut write = writer(cluster, 0, QUIET_WRITES)?;
     let mut write_to_each = |pause: Duration| -> anyhow::Result<Vec<Duration>> {
         (0..QUIET_WRITES).map(|_| write(pause)).collect()
     };

@@ -69,7 +69,8 @@ pub fn cuts(stage: &mut Stage) -> anyhow::Result<()> {
         let mut play = || {
             one_cut(stage, &mut cluster, &load, &mut promised, cut)?;
             cluster.network().heal()?;
-            let (healed, back) = (Instant::now(), goes_on(&load)?);
+            let healed = Instant::now();
+            let back = goes_on(&load)?;
             stage.within("seconds to writes after a cut", back, BACK_WITHIN);
             admin::whole(&mut cluster)?;
             admin::voters_follow(&mut cluster)?;
@@ -93,7 +94,8 @@ fn one_cut(
     admin::make_leader(cluster, PROBE, leader)?;
     let active = admin::active_controller(cluster, &[])?;
     promised.write(cluster)?;
-    let (network, others) = (cluster.network(), without(&NODES, &[leader]));
+    let network = cluster.network();
+    let others = without(&NODES, &[leader]);
     match cut {
         Cut::LeaderFromAll => network.cut(&[leader], &others)?,
         Cut::LeaderFromControllers => network.cut(&[leader], &CONTROLLERS)?,
@@ -179,7 +181,8 @@ impl Traffic {
 pub fn bad(stage: &mut Stage) -> anyhow::Result<()> {
     let mut cluster = start(stage, networked(Layout::separate())?)?;
     let light = plan(LEDGER, LEDGER_PARTITIONS);
-    let (producers, pause) = (light.producers * BAD_PRODUCERS, light.pause * BAD_PRODUCERS);
+    let producers = light.producers * BAD_PRODUCERS;
+    let pause = light.pause * BAD_PRODUCERS;
     let plan = Plan { answer_within: ANSWER_WITHIN, producers, pause, ..light };
     let load = load(&mut cluster, plan)?;
     let before = Traffic::until_now(&cluster)?;
@@ -190,7 +193,8 @@ pub fn bad(stage: &mut Stage) -> anyhow::Result<()> {
     for round in 0..stage.rounds(1, 4) {
         let [loses, is_narrow, delays] = [0, 1, 2].map(|kind| [kind, 3].contains(&(round % 4)));
         let leader = admin::leader(&mut cluster, LEDGER, &[])?;
-        let (network, before) = (cluster.network(), Traffic::until_now(&cluster)?);
+        let network = cluster.network();
+        let before = Traffic::until_now(&cluster)?;
         load.take_longest_gap();
         if loses {
             network.one_way(&hosts, &hosts, Rule::Lose(10))?;

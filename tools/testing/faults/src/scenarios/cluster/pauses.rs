@@ -83,7 +83,8 @@ pub fn controller(stage: &mut Stage) -> anyhow::Result<()> {
     for round in 0..stage.rounds(1, 4) {
         changes.wait_for(&mut cluster, 3)?;
         let active = admin::active_controller(&mut cluster, &[])?;
-        let (began, is_pause) = (Instant::now(), round % 4 == 1);
+        let began = Instant::now();
+        let is_pause = round % 4 == 1;
         if is_pause {
             cluster.freeze(&[active])?;
         } else {

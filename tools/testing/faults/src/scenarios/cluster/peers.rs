@@ -62,7 +62,8 @@ pub fn end(stage: &mut Stage) -> anyhow::Result<()> {
         })?;
         network.cut(&[ELSEWHERE], &NODES)?;
         for id in [broker, active] {
-            let (pid, before) = (cluster.daemon(id).pid(), at_first[id as usize - 1]);
+            let pid = cluster.daemon(id).pid();
+            let before = at_first[id as usize - 1];
             let back = settles(pid, before.files + FILES_OF_NODES, GONE_WITHIN);
             back.and_then(|()| remembers(stage, pid, round, before.bytes))
                 .with_context(|| format!("node {id}"))?;

@@ -68,7 +68,8 @@ pub fn read(cluster: &mut Cluster, topic: &str) -> anyhow::Result<Vec<Stored>> {
         let (_, end) = offsets(&mut client, topic, 0)?.map_err(anyhow::Error::msg)?;
         let mut log = Vec::new();
         while (log.len() as i64) < end {
-            let (offset, wait) = (log.len() as i64, Duration::ZERO);
+            let offset = log.len() as i64;
+            let wait = Duration::ZERO;
             let wanted = Wanted { partition: 0, offset, bytes_max: 1 << 20, wait };
             let answer = fetch(&mut client, topic, wanted)?;
             ensure!(!answer.records.is_empty(), "nothing at {offset} of {end}: {}", answer.code);

@@ -221,8 +221,8 @@ impl Node {
         self.image = image;
         self.high_watermark = applied;
         let Stored { log_start, log_end, state, .. } = &stored;
-        let (machine, state) =
-            (self.machine, state.as_ref().map(|it| (it.epoch.0, it.leader.0, it.voted.0)));
+        let machine = self.machine;
+        let state = state.as_ref().map(|it| (it.epoch.0, it.leader.0, it.voted.0));
         stage.tell(format_args!("{machine} starts with a log {log_start}..{log_end}, {state:?}"));
         let now = self.now(stage);
         let myself = voter(self.machine, self.key.directory);
@@ -380,7 +380,8 @@ impl Node {
     }
 
     fn installed(&mut self, snapshot: Snapshot, stage: &mut Stage<'_>) -> Result<(), Violation> {
-        let (file, contents) = (snapshot.file, read(&snapshot.bytes).expect("it was read before"));
+        let file = snapshot.file;
+        let contents = read(&snapshot.bytes).expect("it was read before");
         let id = file.id;
         self.disk.install(snapshot);
         self.applied = id.end;
@@ -420,7 +421,8 @@ impl Node {
     pub(super) fn flush(&mut self, stage: &mut Stage<'_>) {
         if !self.flushing && self.cutting == 0 && self.disk.log.has_unflushed() {
             self.flushing = true;
-            let (flush, end) = (self.disk.log.flush(), self.disk.end());
+            let flush = self.disk.log.flush();
+            let end = self.disk.end();
             self.begin(Io::Flushed { flush, end, cuts: self.cuts }, stage);
         }
     }

@@ -47,7 +47,8 @@ impl Node {
                 self.flush(stage);
             }
             Effect::Truncate { end } => {
-                let (machine, from) = (self.machine, self.disk.end());
+                let machine = self.machine;
+                let from = self.disk.end();
                 stage.tell(format_args!("{machine} cuts its log from {from} to {end}"));
                 stage.truth.cuts(self.key.id, end, &self.disk)?;
                 self.disk.truncate(end);

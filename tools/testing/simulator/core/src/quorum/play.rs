@@ -167,8 +167,8 @@ impl Play<'_> {
         for node in &mut self.nodes {
             node.slow_until = 0;
         }
-        let (until, events) =
-            (self.world.now() + SETTLES_WITHIN, self.world.events() + SETTLES_WITHIN_EVENTS);
+        let until = self.world.now() + SETTLES_WITHIN;
+        let events = self.world.events() + SETTLES_WITHIN_EVENTS;
         loop {
             for _ in 0..32 {
                 self.step(until)?;
@@ -250,7 +250,8 @@ impl Play<'_> {
         if node.news.is_empty() {
             return Ok(());
         }
-        let (quorum, epoch) = (raft.quorum().clone(), raft.epoch());
+        let quorum = raft.quorum().clone();
+        let epoch = raft.epoch();
         for end in std::mem::take(&mut node.news) {
             let Some(batch) = self.truth.batch(end) else { continue };
             if batch.epoch != epoch {

@@ -163,8 +163,9 @@ impl Member {
 
     /// Starts it.
     pub fn boot(&self, control: &Control) {
-        let (witness, node, watching) =
-            (Rc::clone(&self.witness), NodeId(self.id), control.clone());
+        let witness = Rc::clone(&self.witness);
+        let node = NodeId(self.id);
+        let watching = control.clone();
         let started =
             Rc::new(move |probe| witness.watch(&watching, node, Rc::new(probe), |_, _, _| {}));
         self.boot_probed(control, MEMORY_BYTES, started);
@@ -225,7 +226,8 @@ impl Member {
     ) -> Stats {
         let others = members.iter().map(|it| it.machine).filter(|it| *it != self.machine);
         let others: &Vec<_> = &others.chain(clients.iter().copied()).collect();
-        let (machine, boot) = (self.machine, &|| self.boot(control));
+        let machine = self.machine;
+        let boot = &|| self.boot(control);
         Victim { control, machine, others, boot, stops: true }.torment(rounds, kinds).await
     }
 

@@ -134,7 +134,8 @@ fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
         for _ in 0..VICTIMS {
             let in_service = operator.in_service();
             let any = || in_service[control.random() as usize % in_service.len()];
-            let (member, absent) = (any(), any());
+            let member = any();
+            let absent = any();
             let others: Vec<_> =
                 machines.iter().copied().filter(|machine| *machine != member.machine).collect();
             if absent.id != member.id && control.random().is_multiple_of(3) {

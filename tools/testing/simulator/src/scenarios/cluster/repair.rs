@@ -129,7 +129,8 @@ fn play(world: &World, restores: bool) -> Stats {
         let mut present: Vec<&Member> =
             nodes.iter().copied().filter(|it| absent.is_none() || !is_hit(it)).collect();
         let others: Vec<&Member> = present.iter().copied().filter(|it| !is_hit(it)).collect();
-        let (survivor, loses_all) = (any(&others).id, !one_in(3));
+        let survivor = any(&others).id;
+        let loses_all = !one_in(3);
         for member in &present {
             let loses_metadata = if restores {
                 loses_all
@@ -151,7 +152,8 @@ fn play(world: &World, restores: bool) -> Stats {
             states.push(inspect(&control, member).await);
         }
         let needs_backup = restores || !states.iter().any(|it| it.metadata.exists());
-        let (backup, (truth, _)) = (needs_backup.then_some(&backup), members[0].witness().image());
+        let backup = needs_backup.then_some(&backup);
+        let (truth, _) = members[0].witness().image();
         let plan = |states: &[NodeState]| {
             plan_with_answers(backup, states, &without, &truth).expect("there is a plan")
         };
@@ -288,7 +290,8 @@ pub(crate) async fn install(
         node.id, plan.id, plan.topics, plan.partitions
     ));
     for steps_max in [random_u64() as usize % 10, usize::MAX] {
-        let (now, disk) = (inspect(control, node).await, Files(control.files(node.machine)));
+        let now = inspect(control, node).await;
+        let disk = Files(control.files(node.machine));
         let steps = flowstone_repair::install(&disk, DATA, &now, states, plan);
         let starts = flowstone_repair::raise_log_starts(&disk, &node.config().data_dirs, plan);
         let steps = steps.expect("the node has not changed").into_iter();

@@ -221,7 +221,9 @@ impl Site {
 
     async fn change(&self, times: usize) {
         for _ in 0..times {
-            let (topic, user, kind) = (*any(&TOPICS), *any(&USERS), random_u64() % 8);
+            let topic = *any(&TOPICS);
+            let user = *any(&USERS);
+            let kind = random_u64() % 8;
             self.control.note(format_args!("change {kind} of {topic} or {user}"));
             match kind {
                 0 => self.create(topic).await,
@@ -361,11 +363,12 @@ impl Site {
     /// Compares the cluster with `truth`. Only what one of `warnings` names may differ, and no record may be missing.
     async fn check(&self, truth: &Image, warnings: &[Plan]) {
         sleep(DELETIONS_TAKE).await;
-        let (image, written) = (self.image(), self.written.borrow().clone());
+        let image = self.image();
+        let written = self.written.borrow().clone();
         for (topic, offsets) in written {
             let id = PartitionId { topic, index: 0 };
-            let (mut found, end) =
-                (BTreeSet::new(), offsets.last().expect("it has records").plus(1));
+            let mut found = BTreeSet::new();
+            let end = offsets.last().expect("it has records").plus(1);
             if let Some(leader) = self.leader(topic) {
                 let batches =
                     settle::read(&self.control, leader, &image, id, Offset::ZERO, end).await;

@@ -29,7 +29,8 @@ const LOOK: Duration = Duration::from_millis(100);
 /// bytes as its leader. Replicas of a compacted topic have the same last values.
 pub async fn settles(control: &Control, operator: &Operator) {
     let witness = operator.witness();
-    let (until, (_, offset)) = (now().after(SETTLES_WITHIN), witness.image());
+    let until = now().after(SETTLES_WITHIN);
+    let (_, offset) = witness.image();
     loop {
         operator.tidy().await;
         let members = operator.in_service();
@@ -72,7 +73,8 @@ async fn is_settled(
             }
             let start = states.iter().map(|it| it.start).max().expect("it has replicas");
             let is_compacted = is_compacted_internal_topic(&topic.name);
-            let (mut first, mut expected) = (None, None);
+            let mut first = None;
+            let mut expected = None;
             for member in members.iter().filter(|it| told.replicas.contains(&NodeId(it.id))) {
                 let log = read(control, member, &image, id, start, end).await?;
                 if is_compacted {
@@ -80,7 +82,8 @@ async fn is_settled(
                     let found = table_of(&log);
                     let expected = expected.get_or_insert_with(|| found.clone());
                     if found != *expected {
-                        let (name, node) = (&topic.name, member.id);
+                        let name = &topic.name;
+                        let node = member.id;
                         return Err(format!(
                             "{name}-{index} has {found:?} on node {node}, not {expected:?}"
                         ));
@@ -105,7 +108,8 @@ pub async fn read(
     end: Offset,
 ) -> Result<Vec<Bytes>, String> {
     let name = &image.topics.with_id(id.topic).expect("it is of this image").name;
-    let (mut link, mut log) = (Link::new(&Rc::from([member.address(control)])), Vec::new());
+    let mut link = Link::new(&Rc::from([member.address(control)]));
+    let mut log = Vec::new();
     while from < end {
         let failed =
             |why: &str| format!("node {} at {name}-{}, {from}: {why}", member.id, id.index);
@@ -128,7 +132,8 @@ pub async fn read(
 
 /// The last committed value of each key in these batches.
 fn table_of(batches: &[Bytes]) -> BTreeMap<Bytes, Bytes> {
-    let (mut committed, mut open) = (Vec::new(), BTreeMap::<i64, Vec<Record>>::new());
+    let mut committed = Vec::new();
+    let mut open = BTreeMap::<i64, Vec<Record>>::new();
     for batch in batches {
         let header = BatchHeader::parse(batch).expect("a whole batch");
         let read = records_of(batch);

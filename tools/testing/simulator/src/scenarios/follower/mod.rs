@@ -216,7 +216,8 @@ impl Outside {
     /// Sends a few batches of a leader, as one answer.
     fn copy(&self, index: usize, log: &Log, drawn: u64) {
         let mut model = self.logs[index].model.borrow_mut();
-        let (mut at, mut batches) = (log.log_end(), Vec::new());
+        let mut at = log.log_end();
+        let mut batches = Vec::new();
         if drawn.is_multiple_of(7) && !model.is_begun() {
             at = at.plus((drawn % 5) as i64);
         }

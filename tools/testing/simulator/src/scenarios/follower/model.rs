@@ -90,15 +90,18 @@ impl Model {
                 self.begun = None;
                 if to < self.end {
                     self.keep_below(to);
-                    (self.end, self.durable) = (to, to);
+                    self.end = to;
+                    self.durable = to;
                     self.start = self.start.min(to);
                     self.high_watermark = self.high_watermark.min(to);
                 }
             }
             Some(Order::StartAt(base)) => {
                 *self = Self { epoch: self.epoch, ..Self::default() };
-                (self.end, self.durable, self.start, self.high_watermark) =
-                    (base, base, base, base);
+                self.end = base;
+                self.durable = base;
+                self.start = base;
+                self.high_watermark = base;
             }
             None => {}
         }
@@ -147,7 +150,9 @@ impl Model {
         }
         assert!(end <= self.end, "the log ends at {end}, but nothing was above {}", self.end);
         self.keep_below(end);
-        (self.end, self.durable, self.begun) = (end, end, None);
+        self.end = end;
+        self.durable = end;
+        self.begun = None;
         let stored = log.stored_high_watermark();
         let highest = self.high_watermark.max(start);
         assert!(stored <= highest, "high watermark {stored}, it was at {highest} at most");
@@ -187,7 +192,8 @@ impl Model {
         }
         let readable = self.batches.iter().filter(|batch| batch.header.base_offset >= start);
         for Given { header, .. } in readable {
-            let (base, epoch) = (header.base_offset, header.leader_epoch);
+            let base = header.base_offset;
+            let epoch = header.leader_epoch;
             assert_eq!(log.epoch_of(base), epoch, "epoch of the batch at {base}");
             let end = epochs.end_of(epoch, self.end);
             assert_eq!(log.epoch_end_offset(epoch), end, "end of epoch {epoch}");
@@ -202,7 +208,8 @@ impl Model {
     /// What was written below the log's start may be forgotten: recovery does not read it.
     fn check_producers(&self, seen: &Seen, log: &Log) {
         let start = seen.start;
-        let (mut producers, mut aborted) = (ProducerState::new(), Vec::new());
+        let mut producers = ProducerState::new();
+        let mut aborted = Vec::new();
         for Given { header, bytes } in &self.batches {
             aborted.extend(producers.replay(header, bytes, Timestamp(0)));
         }
@@ -271,7 +278,8 @@ impl Seen {
     }
 
     async fn read(log: &Log, start: Offset, end: Offset) -> Result<Self, ReadError> {
-        let (mut bytes, mut next) = (Vec::new(), start);
+        let mut bytes = Vec::new();
+        let mut next = start;
         while next < end {
             let out = log.read(next, end, 50_000, true).await?;
             if out.bytes == 0 {

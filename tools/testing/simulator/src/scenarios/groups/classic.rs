@@ -69,7 +69,8 @@ impl Member {
     }
 
     async fn rebalance(&mut self) -> Result<Option<Beat>, ErrorCode> {
-        let (version, generation) = (self.run.topics.version.get(), self.tenure.epoch);
+        let version = self.run.topics.version.get();
+        let generation = self.tenure.epoch;
         let subscription = Subscription {
             topics: self.subscription.1.iter().map(ToString::to_string).collect(),
             user_data: Some(vec![version].into()),

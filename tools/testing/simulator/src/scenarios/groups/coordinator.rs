@@ -87,7 +87,8 @@ impl Coordinator {
     }
 
     async fn find(&self) -> Option<Client> {
-        let (addresses, first) = (&self.run.addresses, self.run.coordinator.get());
+        let addresses = &self.run.addresses;
+        let first = self.run.coordinator.get();
         for at in (first..first + addresses.len()).map(|at| at % addresses.len()) {
             let confirmed = async {
                 let mut client = Client::connect(addresses[at], TIME_LIMIT).await.ok()?;

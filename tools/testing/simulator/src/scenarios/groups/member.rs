@@ -180,7 +180,8 @@ impl Member {
             self.note(format_args!("gets epoch {epoch}, {assignment:?}"));
         }
         assert!(epoch >= sent.floor, "generation {epoch} after {}", sent.floor);
-        let (tenure, mut ledger) = (&mut self.tenure, self.group.ledger.borrow_mut());
+        let tenure = &mut self.tenure;
+        let mut ledger = self.group.ledger.borrow_mut();
         if epoch != tenure.epoch {
             let has_joined = tenure.epoch == 0 || (self.is_classic && epoch < tenure.epoch);
             let may_reset = !self.group.is_streams && !self.run.is_always_classic;
@@ -192,7 +193,8 @@ impl Member {
         if let Some((active, standby)) = assignment {
             assert!(active.is_disjoint(&standby), "a task is active and standby: {standby:?}");
             loses_standby = !tenure.standby.is_subset(&standby);
-            (tenure.assigned, tenure.standby) = (active, standby);
+            tenure.assigned = active;
+            tenure.standby = standby;
         }
         for partition in &tenure.assigned {
             if tenure.resets == ledger.resets {
@@ -228,7 +230,8 @@ impl Member {
         if self.is_classic && code != ErrorCode::IllegalGeneration {
             self.id.clear();
         }
-        (self.tenure, self.must_tell_all) = (Tenure::default(), true);
+        self.tenure = Tenure::default();
+        self.must_tell_all = true;
     }
 
     /// The heartbeats of an earlier connection may have gone to a coordinator that was replaced.
@@ -269,11 +272,13 @@ impl Member {
     }
 
     async fn commit(&mut self, partition: Partition, epoch: i32) {
-        let (ledger, owned_in) = (&self.group.ledger, self.tenure.owned.get(&partition).copied());
+        let ledger = &self.group.ledger;
+        let owned_in = self.tenure.owned.get(&partition).copied();
         let given_away =
             ledger.borrow().given_away(partition, owned_in.unwrap_or(epoch), self.place);
         let offset = ledger.borrow_mut().begin_commit(partition);
-        let (resets, floor) = (ledger.borrow().resets, self.floor());
+        let resets = ledger.borrow().resets;
+        let floor = self.floor();
         let request = commit_request(self.group.id, partition.0, partition.1, offset)
             .with_member_id(string(&*self.id))
             .with_group_instance_id(self.instance())

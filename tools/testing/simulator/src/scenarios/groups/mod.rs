@@ -118,7 +118,8 @@ fn play_with(world: &World, is_always_classic: bool) -> Stats {
         Rc::new(Group { id, is_streams, statics, ledger, places })
     });
     let groups = groups[..if is_always_classic { 1 } else { 2 }].to_vec();
-    let (kinds, clients) = (Kinds::draw(&control), world.machine("clients"));
+    let kinds = Kinds::draw(&control);
+    let clients = world.machine("clients");
     control.note(format_args!("{properties:?}, {kinds:?}"));
     world.run(async move {
         start_all(&control, &members).await;
@@ -203,7 +204,8 @@ impl Run {
 
     /// Waits until each partition has one owner and the groups stay as they are. Returns their descriptions.
     async fn settle(&self, groups: &[Rc<Group>]) -> Vec<String> {
-        let (began, mut before) = (now(), Vec::new());
+        let began = now();
+        let mut before = Vec::new();
         loop {
             let mut described = Vec::new();
             for group in groups {
@@ -253,7 +255,8 @@ impl Group {
 
     /// All that the coordinator tells of the group. `None` unless it is stable with one member in each place.
     async fn describe(&self, run: &Run) -> Option<String> {
-        let (mut brokers, ids) = (run.brokers(), vec![GroupId(string(self.id))]);
+        let mut brokers = run.brokers();
+        let ids = vec![GroupId(string(self.id))];
         let stable = |state: &str, members: usize, all: String| {
             (state == "Stable" && members == PLACES).then_some(all)
         };

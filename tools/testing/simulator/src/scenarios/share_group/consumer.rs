@@ -32,8 +32,8 @@ pub struct Consumer {
 
 impl Consumer {
     pub fn new(group: Rc<ShareGroup>, addresses: Rc<[SocketAddr]>, number: usize) -> Self {
-        let (coordinator, member) =
-            (Brokers::new(Rc::clone(&addresses)), format!("member-{number}"));
+        let coordinator = Brokers::new(Rc::clone(&addresses));
+        let member = format!("member-{number}");
         Self { group, addresses, coordinator, member, member_epoch: 0, assigned: Vec::new() }
     }
 
@@ -59,7 +59,8 @@ impl Consumer {
                     let topic = it.topic_id;
                     it.partitions.iter().map(move |index| PartitionId { topic, index: *index })
                 });
-                (self.member_epoch, self.assigned) = (beat.member_epoch, assigned.collect());
+                self.member_epoch = beat.member_epoch;
+                self.assigned = assigned.collect();
             }
             // Its session has ended while the coordinator was out of reach.
             Err(ErrorCode::UnknownMemberId) => self.member_epoch = 0,
@@ -71,7 +72,8 @@ impl Consumer {
     async fn session(&self, broker: SocketAddr, partition: PartitionId) -> Option<()> {
         let ledger = &self.group.ledger;
         let session_began = ledger.borrow_mut().tick();
-        let (mut client, mut epochs) = (Client::connect(broker, TIME_LIMIT).await.ok()?, 0..);
+        let mut client = Client::connect(broker, TIME_LIMIT).await.ok()?;
+        let mut epochs = 0..;
         loop {
             let fetch = Fetch { broker, session_began, sent: ledger.borrow_mut().tick() };
             let records_max = 1 + (random_u64() % 8) as i32;

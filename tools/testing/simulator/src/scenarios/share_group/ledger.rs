@@ -117,7 +117,8 @@ impl Ledger {
     }
 
     pub fn confirmed(&mut self, delivery: Delivery, is_release: bool, broker: SocketAddr) {
-        let (at, released) = (self.tick(), is_release.then_some(delivery.count));
+        let at = self.tick();
+        let released = is_release.then_some(delivery.count);
         self.history(delivery.place).confirmations.push(Confirmation { broker, at, released });
     }
 

@@ -43,7 +43,8 @@ pub(super) struct ShareGroup {
 impl ShareGroup {
     /// Lines of `server.properties`. The log of the share coordinators is pruned all the time.
     pub fn properties(control: &Control) -> String {
-        let (lock_ms, updates) = (LOCK.as_millis(), control.random() % 20);
+        let lock_ms = LOCK.as_millis();
+        let updates = control.random() % 20;
         format!(
             "group.share.delivery.count.limit={DELIVERIES_MAX}\n\
              group.share.min.record.lock.duration.ms={lock_ms}\n\

@@ -46,12 +46,14 @@ pub async fn finish(run: &Run) {
 async fn use_again(run: &Run, partition: TopicPartition) {
     let mut began = now();
     let mut producer = Producer::new(run, partition, "audit", Style::AcksAll);
-    let (mut first, mut slowest) = (None, None);
+    let mut first = None;
+    let mut slowest = None;
     loop {
         let why = if let Err(error) = producer.write().await {
             format!("a write fails: {partition}: {error}")
         } else {
-            let (ledger, positions) = (run.ledger.borrow(), run.clients.positions.borrow());
+            let ledger = run.ledger.borrow();
+            let positions = run.clients.positions.borrow();
             first = first.or(ledger.last_offset(partition));
             let groups = groups::all(run)
                 .into_iter()

@@ -40,7 +40,9 @@ impl Bucket {
 
 impl Store for Bucket {
     fn start(&self, name: &str, action: Action) -> Started {
-        let (bucket, name, (sender, outcome)) = (self.clone(), name.to_owned(), local::oneshot());
+        let bucket = self.clone();
+        let name = name.to_owned();
+        let (sender, outcome) = local::oneshot();
         spawn(async move {
             let arrives = async || {
                 sleep(Duration::from_millis(random_u64() % 10)).await;
@@ -90,8 +92,8 @@ impl Process {
     }
 
     async fn main(&self) -> Result<(), CommandError> {
-        let (archive, cluster) =
-            (Archive::new(Box::new(self.bucket.clone()), None), client(&self.cluster));
+        let archive = Archive::new(Box::new(self.bucket.clone()), None);
+        let cluster = client(&self.cluster);
         match &self.command {
             Command::Run(options) => {
                 let writer = Writer::open(archive, None, SIZES, random_u64()).await?;

@@ -74,7 +74,8 @@ impl Backups {
 }
 
 fn process(run: &Run, machine: MachineId, bucket: &Bucket, command: Command) -> Process {
-    let (control, cluster) = (run.control.clone(), run.site().addresses().into());
+    let control = run.control.clone();
+    let cluster = run.site().addresses().into();
     Process { control, machine, cluster, bucket: bucket.clone(), command }
 }
 
@@ -121,7 +122,8 @@ async fn restore_beside(
     run.backups.restores.update(|it| it + 1);
     let name = format!("restored-{}", run.backups.restores.get());
     run.tell(format_args!("restore {topic} as {name}"));
-    let (topics, new_name) = (vec![topic.to_owned()], Some(name.clone()));
+    let topics = vec![topic.to_owned()];
+    let new_name = Some(name.clone());
     let options =
         restore::Options { topics, new_name, no_groups: true, ..restore::Options::default() };
     run.until_calm().await;
@@ -142,7 +144,8 @@ async fn restore_beside(
 
 /// `flowstone backup run`, into an empty store. Returns the backup as of its first manifest.
 async fn begin(run: &Run) -> Archive {
-    let (archive, began) = (new_archive(run), now());
+    let archive = new_archive(run);
+    let began = now();
     run.backups.stop(run);
     run.backups.live.replace(Some(archive.bucket.clone()));
     while !archive.bucket.has_manifest() {
@@ -169,7 +172,8 @@ pub fn kill(run: &Run, step: Step) -> Option<()> {
 
 /// A second process takes over. The first one wakes up beside it, with its stale manifest.
 pub fn take_over(run: &Run, step: Step) -> Option<()> {
-    let (bucket, [_, first, second]) = (run.backups.live.borrow().clone()?, run.backups.machines);
+    let bucket = run.backups.live.borrow().clone()?;
+    let [_, first, second] = run.backups.machines;
     run.faults.begin(run, step, Harm::SecondBackup, None)?;
     run.control.pause(first, step.length * 3 / 4);
     run.control.crash(second);
@@ -216,7 +220,8 @@ struct Contents {
 impl Contents {
     async fn of(run: &Run) -> Self {
         run.until_calm().await;
-        let (site, mut all) = (run.site(), Self::default());
+        let site = run.site();
+        let mut all = Self::default();
         for partition @ TopicPartition { topic, .. } in run.partitions() {
             if topic != "compacted" {
                 all.logs.push(
@@ -238,7 +243,8 @@ impl Contents {
 
 /// Repeats a command until it succeeds. During its first attempts, it or a broker is killed or paused.
 async fn perform_under_faults(run: &Run, bucket: &Bucket, command: Command) {
-    let (process, began) = (process(run, run.backups.machines[0], bucket, command), now());
+    let process = process(run, run.backups.machines[0], bucket, command);
+    let began = now();
     for attempt in 0.. {
         let result = process.boot();
         if attempt < FAULTY_ATTEMPTS {

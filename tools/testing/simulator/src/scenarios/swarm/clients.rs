@@ -129,7 +129,8 @@ impl Clients {
         pause_ms_max: u64,
     ) {
         loop {
-            let (generation, mut client) = (self.generation.get(), new());
+            let generation = self.generation.get();
+            let mut client = new();
             while generation == self.generation.get() {
                 let mut has_failed = false;
                 if !self.is_quiet.get() {
@@ -185,7 +186,9 @@ pub struct Producer<'a> {
 
 impl<'a> Producer<'a> {
     pub fn new(run: &'a Run, partition: TopicPartition, name: &'static str, style: Style) -> Self {
-        let (client, number, unanswered) = (run.client(), random_u64() as u32, Vec::new());
+        let client = run.client();
+        let number = random_u64() as u32;
+        let unanswered = Vec::new();
         Self {
             run,
             partition,
@@ -219,8 +222,9 @@ impl<'a> Producer<'a> {
                 self.client = self.run.client();
             }
             if self.style != Style::Idempotent || !error.may_pass() {
-                (self.identity, self.number, self.unanswered) =
-                    (None, random_u64() as u32, Vec::new());
+                self.identity = None;
+                self.number = random_u64() as u32;
+                self.unanswered = Vec::new();
             }
         }
         result
@@ -246,7 +250,8 @@ impl<'a> Producer<'a> {
 
     /// Commits two of three transactions, and aborts the others.
     async fn transact(&mut self, broker: i32) -> Result<(), Error> {
-        let (TopicPartition { topic, index }, name) = (self.partition, self.partition.to_string());
+        let TopicPartition { topic, index } = self.partition;
+        let name = self.partition.to_string();
         let coordinator = self.client.transaction_coordinator(&name).await?;
         let (producer, epoch) = self.identify(coordinator, Some(&name)).await?;
         let transactor = Transactor(&name, producer, epoch);
@@ -289,7 +294,8 @@ impl<'a> Producer<'a> {
         transaction: Option<TransactionalId>,
         receipts: &mut Vec<(RecordId, Receipt)>,
     ) -> Result<(), Error> {
-        let (TopicPartition { topic, index }, acks) = (self.partition, self.style.acks());
+        let TopicPartition { topic, index } = self.partition;
+        let acks = self.style.acks();
         if self.unanswered.is_empty() {
             let count =
                 if self.run.has("pipelining") { 1 + random_u64() % IN_FLIGHT_MAX } else { 1 };
@@ -308,7 +314,8 @@ impl<'a> Producer<'a> {
             }
             return Ok(());
         }
-        let (connection, request) = (self.client.node(broker).await?, &request);
+        let connection = self.client.node(broker).await?;
+        let request = &request;
         let calls = self.unanswered.iter().map(|(id, batch)| async move {
             let it = connection.call_in(9, &request(batch)).await?;
             let it = &it.responses[0].partition_responses[0];
@@ -329,7 +336,8 @@ impl<'a> Producer<'a> {
     }
 
     fn acknowledge(&mut self, receipts: Vec<(RecordId, Receipt)>) {
-        let (run, partition) = (self.run, self.partition);
+        let run = self.run;
+        let partition = self.partition;
         for (id, receipt) in receipts {
             run.ledger.borrow_mut().acknowledged(id, receipt);
             // A broker that has been replaced does not serve the partition, whatever it answers.
@@ -376,7 +384,8 @@ impl<'a> Producer<'a> {
     }
 
     fn next_batch(&mut self) -> (RecordId, Bytes) {
-        let (partition, mut ledger) = (self.partition, self.run.ledger.borrow_mut());
+        let partition = self.partition;
+        let mut ledger = self.run.ledger.borrow_mut();
         let id = ledger.next_id(self.number);
         let key = (partition.topic == "compacted")
             .then(|| self.style as u32 * KEYS + random_u64() as u32 % KEYS);
@@ -432,7 +441,8 @@ pub fn flood(run: &Run, machine: MachineId) {
         let led: Rc<[i32]> = led.map(|(index, _)| index).collect();
         for (connections, requests, bytes) in LOADS.into_iter().filter(|_| !led.is_empty()) {
             for _ in 0..connections {
-                let (address, led) = (broker.address(&run.control).to_string(), Rc::clone(&led));
+                let address = broker.address(&run.control).to_string();
+                let led = Rc::clone(&led);
                 run.control.spawn_on(machine, async move {
                     sleep(Duration::from_micros(bytes as u64)).await;
                     let timeout = Duration::from_secs(30);

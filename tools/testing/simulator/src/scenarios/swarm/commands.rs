@@ -69,14 +69,16 @@ async fn create(run: &Run, name: &str) {
         own.iter().copied().chain(unclean).chain(for_mirror).chain(retention).collect();
     let partitions = run.partition_counts.borrow()[name];
     let replicas = run.site().brokers().count() - usize::from(run.has("spare-broker"));
-    let (name, replication_factor) = (name.to_owned(), replicas as i16);
+    let name = name.to_owned();
+    let replication_factor = replicas as i16;
     create_as(run, NewTopic { name, partitions, replication_factor, configs: configs(&all) }).await;
 }
 
 /// Creates a topic of which the ledger does not hear.
 pub async fn create_unjudged(run: &Run, name: &str, partitions: i32, replicas_max: usize) {
     let replication_factor = run.site().brokers().count().min(replicas_max) as i16;
-    let (name, configs) = (name.to_owned(), Configs::new());
+    let name = name.to_owned();
+    let configs = Configs::new();
     create_as(run, NewTopic { name, partitions, replication_factor, configs }).await;
 }
 
@@ -105,7 +107,8 @@ pub async fn add_partition(run: &Run, step: Step) -> Option<()> {
 
 /// With `eager-balance`, the controller elects the preferred replica by itself.
 pub async fn move_leader(run: &Run, step: Step) -> Option<()> {
-    let (partition, must_move) = (step.partition(), run.is_untouched());
+    let partition = step.partition();
+    let must_move = run.is_untouched();
     run.tell(format_args!("move the leader of {}", step.topic));
     let former = prefer_next(run, partition).await?;
     let is_elected = !run.has("eager-balance") && elect(run, Some(partition)).await;
@@ -145,7 +148,8 @@ pub async fn elect(run: &Run, partition: Option<TopicPartition>) -> bool {
 
 /// Moves a replica to the spare broker or removes it, and gives its broker a new one. That keeps two copies.
 pub async fn replace_replica(run: &Run, step: Step) -> Option<()> {
-    let (partition, broker) = (step.partition(), run.site().find(step)?.id);
+    let partition = step.partition();
+    let broker = run.site().find(step)?.id;
     let all = raw(&run.site().partition(partition)?.replicas);
     let spares = run.site().brokers().map(|it| it.id).filter(|id| !all.contains(id));
     let others: Vec<i32> = all.iter().copied().filter(|id| *id != broker).chain(spares).collect();
@@ -219,7 +223,8 @@ pub async fn assign(run: &Run, (topic, index): (&str, i32), replicas: Vec<i32>) 
 pub async fn trim(run: &Run, step: Step) -> Option<()> {
     let topic = Some(step.topic).filter(|it| *it != "compacted" && !copies::may_stop(run))?;
     // A request that has timed out may still take effect, so no later attempt may ask for less.
-    let (partition, asked) = (step.partition(), std::cell::OnceCell::new());
+    let partition = step.partition();
+    let asked = std::cell::OnceCell::new();
     copies::catch_up(run).await;
     let scope = run.insist("DeleteRecords", async |client| {
         let start = client.offsets(topic, &[0], EARLIEST).await?[&0];
@@ -241,8 +246,8 @@ pub async fn trim(run: &Run, step: Step) -> Option<()> {
     // DeleteRecords does not wait for a fenced broker, and an eligible replica may lead before it has fetched again (KIP-966).
     if run.had_fault() && run.site().partition(partition).is_some_and(|it| !it.eligible.is_empty())
     {
-        let (name, times) =
-            ("an eligible replica has missed a trim", run.replicated_until()..Instant::NEVER);
+        let name = "an eligible replica has missed a trim";
+        let times = run.replicated_until()..Instant::NEVER;
         run.ledger.borrow_mut().excuse_revival(&Excuse { name, times, ..scope });
     }
     Some(())
@@ -260,7 +265,8 @@ pub async fn expire(run: &Run, topic: &'static str, end: Offset) {
     configure(run, topic, &[("retention.ms", "2000")]).await;
     // A broker with a fault may still send the first request to the controller.
     run.until_calm().await;
-    let (began, first) = (now(), TopicPartition::first(topic));
+    let began = now();
+    let first = TopicPartition::first(topic);
     while run.site().leading_replica(first).is_none_or(|it| it.start < end) {
         run.wait_again(began, format!("expired records stay: {first}")).await;
     }
@@ -270,7 +276,8 @@ pub async fn expire(run: &Run, topic: &'static str, end: Offset) {
 
 /// Deletes a topic, and creates another one with its name.
 pub async fn create_again(run: &Run, step: Step) -> Option<()> {
-    let (topic, id) = (step.topic, run.site().image().topics.named(step.topic)?.id);
+    let topic = step.topic;
+    let id = run.site().image().topics.named(step.topic)?.id;
     run.tell(format_args!("delete {topic}, and create it again"));
     let times = Instant(0)..now();
     run.clients.hold().await;
@@ -292,7 +299,8 @@ pub async fn create_again(run: &Run, step: Step) -> Option<()> {
 
 /// Deletes a topic in a calm cluster, and brings it back as `flowstone topics undelete` does. That may lose nothing.
 pub async fn undelete(run: &Run, step: Step) -> Option<()> {
-    let (topic, topic_id) = (step.topic, run.site().id(step.partition())?.topic);
+    let topic = step.topic;
+    let topic_id = run.site().id(step.partition())?.topic;
     run.clients.hold().await;
     run.disturbed_at.set(now());
     run.until_calm().await;

@@ -58,8 +58,11 @@ struct Consumer<'a> {
 
 impl Consumer<'_> {
     async fn fetch(&mut self) -> Result<(), Error> {
-        let (run, partition, from) = (self.run, self.partition, self.position);
-        let (site, TopicPartition { topic, index }) = (run.site(), partition);
+        let run = self.run;
+        let partition = self.partition;
+        let from = self.position;
+        let site = run.site();
+        let TopicPartition { topic, index } = partition;
         let (id, told) =
             site.id(partition).zip(site.partition(partition)).ok_or(Error::UnknownBroker(-1))?;
         let any = told.replicas[random_u64() as usize % told.replicas.len()];
@@ -71,7 +74,8 @@ impl Consumer<'_> {
             .map(|it| if is_committed { it.stable } else { it.high_watermark });
 
         let mut request = fetch_request(topic, index, from).with_isolation_level(self.level as i8);
-        (request.min_bytes, request.max_wait_ms) = (1, MAX_WAIT_MS);
+        request.min_bytes = 1;
+        request.max_wait_ms = MAX_WAIT_MS;
         (request.topics[0].topic, request.topics[0].topic_id) = (topic_name(""), id.topic);
         let mut response = self.client.call_in(broker.0, VERSION, &request).await?;
         check(|| "fetch".to_owned(), response.error_code, None)?;
@@ -101,12 +105,16 @@ impl Consumer<'_> {
 
     /// The records of a response that the application gets. Moves the position behind them.
     fn take(&mut self, found: PartitionData, id: PartitionId) -> Vec<Record> {
-        let (witness, partition, from) = (self.run.site().witness(), self.partition, self.position);
+        let witness = self.run.site().witness();
+        let partition = self.partition;
+        let from = self.position;
         let mut aborted = AbortedTransactions::new(&found.aborted_transactions.unwrap_or_default());
-        let (bytes, mut all) = (found.records.unwrap_or_default(), Vec::new());
+        let bytes = found.records.unwrap_or_default();
+        let mut all = Vec::new();
         // The last batch may be cut off.
         for (_, header, batch) in batches(&bytes).map_while(Result::ok) {
-            let (last, batch) = (header.last_offset(), bytes.slice_ref(batch));
+            let last = header.last_offset();
+            let batch = bytes.slice_ref(batch);
             assert!(crc_ok(&batch), "Kept: a consumer gets a damaged batch: {partition} at {last}");
             assert!(
                 last.0 >= self.position,

@@ -238,13 +238,14 @@ async fn excuse_what_copy_lacks(run: &Run) {
             (Subject::Commits(LOCAL_GROUP), end),
         ];
         for (subject, floor) in floors {
-            let (offsets, times) = (floor..i64::MAX, Instant(0)..now());
+            let offsets = floor..i64::MAX;
+            let times = Instant(0)..now();
             run.excuse(Excuse { subject, offsets, times, ..Excuse::of(partition, name) });
         }
     }
     excuse_records_of_copy(run).await;
-    let (site, broker) =
-        (run.other_site(), run.other_site().brokers().next().expect("it has one").id);
+    let site = run.other_site();
+    let broker = run.other_site().brokers().next().expect("it has one").id;
     for &topic in run.topics.iter().filter(|_| run.has("guests")) {
         if run
             .insist("a login", async |_| {
@@ -282,7 +283,8 @@ async fn ask_copy<T>(
     what: &str,
     call: impl AsyncFn(&mut Client) -> Result<T, Error>,
 ) -> T {
-    let (addresses, what) = (run.other_site().addresses(), format!("{what} of the copy"));
+    let addresses = run.other_site().addresses();
+    let what = format!("{what} of the copy");
     run.insist(&what, async |_| call(&mut mirrored::client(&addresses)).await).await
 }
 
@@ -352,7 +354,8 @@ async fn reunite(run: &Run) {
     }
     run.until_calm().await;
     run.tell("return: the other site becomes the copy");
-    let (other, began) = (run.other_site(), now());
+    let other = run.other_site();
+    let began = now();
     run.copies.stop_mirror(run);
     other.start();
     sleep(Duration::from_secs(1)).await;
@@ -361,7 +364,8 @@ async fn reunite(run: &Run) {
         run.wait_again(began, why).await;
     }
     let flows = both_flows(run);
-    let (flow, backwards) = (&flows[run.active.get()], &flows[1 - run.active.get()]);
+    let flow = &flows[run.active.get()];
+    let backwards = &flows[1 - run.active.get()];
     let in_use = run.insist("a survey", async |_| returning(backwards).await).await;
     assert!(in_use.is_empty(), "Kept: a return would replace the topics that are in use");
     let before = values(run, other, "plain").await;
@@ -381,8 +385,8 @@ async fn reunite(run: &Run) {
     if run.has("short-tombstones") {
         run.clients.release();
     }
-    let (after, saved) =
-        (values(run, other, "plain").await, values(run, other, &fork_topic("plain")).await);
+    let after = values(run, other, "plain").await;
+    let saved = values(run, other, &fork_topic("plain")).await;
     assert!(
         (&before - &after).is_subset(&saved),
         "Kept: a return has removed records that no fork topic has"
@@ -396,7 +400,8 @@ async fn reunite(run: &Run) {
 
 /// The committed values in all partitions of a topic, if the site has that topic.
 async fn values(run: &Run, site: &Site, topic: &str) -> BTreeSet<Bytes> {
-    let (image, mut all) = (site.image(), BTreeSet::new());
+    let image = site.image();
+    let mut all = BTreeSet::new();
     for (index, _) in image.topics.named(topic).iter().flat_map(|it| it.partitions()) {
         let found = run.insist("a read", async |_| {
             mirrored::read(&mut mirrored::client(&site.addresses()), topic, index).await

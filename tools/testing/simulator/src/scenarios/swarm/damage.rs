@@ -29,7 +29,8 @@ struct Place {
 /// A byte of an old segment changes, and a consumer asks for its batch. `cluster health` fails until that batch is served again.
 pub async fn damage_batch(run: &Run, step: Step) -> Option<()> {
     let step = Step { topic: "plain", ..step };
-    let (site, partition) = (run.site(), step.partition());
+    let site = run.site();
+    let partition = step.partition();
     run.until_calm().await;
     configure(run, step.topic, &[("segment.ms", "1000")]).await;
     sleep(UNDISTURBED).await;
@@ -38,7 +39,8 @@ pub async fn damage_batch(run: &Run, step: Step) -> Option<()> {
     let place = old_byte(run, member, partition)?;
     run.tell(format_args!("damage offset {} of {partition} on node {}", place.offset, member.id));
     overwrite(run, member, &place, !place.byte).await;
-    let (began, mut was_healthy) = (now(), false);
+    let began = now();
+    let mut was_healthy = false;
     while let Err(error) = fetch(run, member.id, partition, place.offset).await {
         if error.is(ErrorCode::CorruptMessage) {
             assert!(!was_healthy, "Honest: the cluster reports no damage: {partition}: {error}");
@@ -55,7 +57,8 @@ pub async fn damage_batch(run: &Run, step: Step) -> Option<()> {
 
 /// The last byte of any batch that a replica serves from a segment before its active one.
 fn old_byte(run: &Run, member: &Member, partition: TopicPartition) -> Option<Place> {
-    let (start, name) = (run.site().replica(partition, member.id)?.start, partition.to_string());
+    let start = run.site().replica(partition, member.id)?.start;
+    let name = partition.to_string();
     let mut segments = run.control.files(member.machine);
     segments.retain(|path, _| {
         path.parent().is_some_and(|it| it.ends_with(Path::new(&name)))
@@ -65,7 +68,8 @@ fn old_byte(run: &Run, member: &Member, partition: TopicPartition) -> Option<Pla
     let mut places = Vec::new();
     for (path, bytes) in &segments {
         for (at, header, batch) in flowstone_batch::batches(bytes).map_while(Result::ok) {
-            let (last, offset) = (at + batch.len() - 1, header.base_offset);
+            let last = at + batch.len() - 1;
+            let offset = header.base_offset;
             let place =
                 Place { path: path.clone(), position: last as u64, byte: bytes[last], offset };
             places.extend((offset >= start).then_some(place));
@@ -87,7 +91,8 @@ async fn overwrite(run: &Run, member: &Member, place: &Place, byte: u8) {
 
 /// The store loses the oldest records, and a consumer asks for them. Local retention goes on, and total retention passes them.
 pub async fn lose_object(run: &Run, _: Step) -> Option<()> {
-    let (site, partition) = (run.site(), TopicPartition::first("tiered"));
+    let site = run.site();
+    let partition = TopicPartition::first("tiered");
     sleep(UNDISTURBED).await;
     run.until_calm().await;
     let state = site.leading_replica(partition).filter(|_| site.is_tiered(partition.topic))?;
@@ -104,7 +109,8 @@ pub async fn lose_object(run: &Run, _: Step) -> Option<()> {
     run.bucket.objects.borrow_mut().retain(|key, _| !is_lost(key));
     _ = fetch(run, site.leader(partition)?, partition, state.start).await;
     sleep(UNDISTURBED).await;
-    let (began, end) = (now(), run.ledger.borrow().last_offset(partition).unwrap_or(0));
+    let began = now();
+    let end = run.ledger.borrow().last_offset(partition).unwrap_or(0);
     while site.leading_replica(partition).is_none_or(|it| it.local_start.0 < end) {
         run.wait_again(began, format!("local retention has stopped: {partition}")).await;
     }

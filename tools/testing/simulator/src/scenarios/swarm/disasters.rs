@@ -78,7 +78,8 @@ pub async fn wipe_broker(run: &Run, step: Step) -> Option<()> {
 
 /// A partition's directory is removed from a stopped broker.
 pub async fn remove_directory(run: &Run, step: Step) -> Option<()> {
-    let (topic, is_alone) = (step.topic, run.site().members.len() == 1);
+    let topic = step.topic;
+    let is_alone = run.site().members.len() == 1;
     // Without another copy, nothing is left to judge.
     if is_alone && (topic != "tiered" || run.has("transactions")) {
         return None;
@@ -149,7 +150,8 @@ pub async fn restore_disks(run: &Run, step: Step) -> Option<()> {
 
 /// The same with snapshots that all disks take at one moment. The tiered store stays as it is.
 pub async fn restore_snapshots(run: &Run, step: Step) -> Option<()> {
-    let (site, times) = (run.site(), now().before(Duration::from_secs(1))..Instant::NEVER);
+    let site = run.site();
+    let times = now().before(Duration::from_secs(1))..Instant::NEVER;
     run.tell("copy all disks");
     let copies: Vec<_> = site.members.iter().map(|it| run.control.image(it.machine)).collect();
     run.excuse_recent(Excuse { acks: Acks::One, ..Excuse::all("an older copy of the disks") });
@@ -193,7 +195,8 @@ pub async fn restore_snapshots(run: &Run, step: Step) -> Option<()> {
 async fn restore_tiered(run: &Run, last_epoch: i32) {
     let Some(topic_id) = run.site().image().topics.named("tiered").map(|it| it.id) else { return };
     run.tell("let the topic continue behind its store");
-    let (leader_epoch, partitions) = (last_epoch + 1, run.partition_counts.borrow()["tiered"]);
+    let leader_epoch = last_epoch + 1;
+    let partitions = run.partition_counts.borrow()["tiered"];
     let field = RestoreTopic { topic_id, partitions, leader_epoch, ..RestoreTopic::default() };
     let topic = CreatableTopic::default().with_name(topic_name("tiered"));
     let topics = vec![field.add_to(topic.with_replication_factor(-1))];
@@ -274,7 +277,8 @@ pub async fn lose_all_disks(run: &Run, _: Step) -> Option<()> {
     let site = run.site();
     run.until_calm().await;
     let backup = back_up(&run.control, &site.voters().cloned().collect::<Vec<_>>()).await;
-    let (all, mut excuses) = (Excuse::all("the loss of all disks"), Vec::new());
+    let all = Excuse::all("the loss of all disks");
+    let mut excuses = Vec::new();
     for partition in run.partitions() {
         let start = if partition.topic == "tiered" { local_start(run, partition).await } else { 0 };
         excuses.push(Excuse { offsets: start..i64::MAX, ..Excuse::of(partition, all.name) });
@@ -299,7 +303,8 @@ pub async fn lose_all_disks(run: &Run, _: Step) -> Option<()> {
 
 /// Inspects all nodes, installs the plan, starts the cluster, and confirms the repair. Asked about a topic, the operator goes by `known`.
 async fn repair(run: &Run, backup: Option<&Backup>, known: &Image) {
-    let (site, mut states) = (run.site(), Vec::new());
+    let site = run.site();
+    let mut states = Vec::new();
     for member in &site.members {
         states.push(inspect(&run.control, member).await);
     }

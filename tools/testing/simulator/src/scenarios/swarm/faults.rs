@@ -150,7 +150,8 @@ impl Faults {
 
     /// Ends the faults that `is_over` selects.
     pub fn end(&self, run: &Run, is_over: impl Fn(&Fault) -> bool) {
-        let (control, site) = (&run.control, run.site());
+        let control = &run.control;
+        let site = run.site();
         let (ended, all): (Vec<_>, Vec<_>) = self.all().into_iter().partition(is_over);
         if ended.is_empty() && all.is_empty() {
             return;
@@ -213,7 +214,8 @@ impl Faults {
 
     /// Restarts the node, and breaks all connections between nodes, since some may be half-open.
     fn end_flaky(&self, run: &Run, member: &Member) {
-        let (control, site) = (&run.control, run.site());
+        let control = &run.control;
+        let site = run.site();
         run.crash(member);
         control.set_disk_faults(member.machine, site.healthy_disk.clone());
         control.set_capacity(member.machine, site.capacity.get());
@@ -249,7 +251,8 @@ impl Faults {
         let failed = node.filter(|_| !is_brief);
         let elects = failed.or(node.filter(|_| starts_election));
         for partition in run.partitions() {
-            let (site, mut kafka) = (run.site(), run.kafka.borrow_mut());
+            let site = run.site();
+            let mut kafka = run.kafka.borrow_mut();
             let is_replica =
                 |id| site.partition(partition).is_some_and(|it| it.replicas.contains(&NodeId(id)));
             if failed.is_some_and(is_replica) || elects.is_some() && elects == site.controller() {
@@ -350,7 +353,8 @@ pub fn fail_disk(run: &Run, step: Step) -> Option<()> {
 pub fn make_flaky(run: &Run, step: Step) -> Option<()> {
     let machine =
         strike(run, Some(step).filter(|_| !run.faults.has(Harm::Flaky))?, Harm::Flaky)?.machine;
-    let (control, members) = (&run.control, &run.site().members);
+    let control = &run.control;
+    let members = &run.site().members;
     let others: Vec<_> = members.iter().map(|it| it.machine).filter(|it| *it != machine).collect();
     Victim { control, machine, others: &others, boot: &|| {}, stops: true }
         .disturb(Kinds::draw(control));

@@ -87,7 +87,8 @@ pub async fn judge(run: &Run, group: &'static str) {
 
 fn judge_offsets(run: &Run, group: &'static str, found: &Offsets) {
     for partition in run.partitions() {
-        let (place, found) = ((partition, group), found.get(&partition).copied());
+        let place = (partition, group);
+        let found = found.get(&partition).copied();
         // The broker also raises the start offset of a share group, past markers and deleted records.
         let highest =
             if group == SHARE_GROUP { run.ledger.borrow().last_commit(place) } else { found };
@@ -216,7 +217,8 @@ impl<'a> Member<'a> {
     }
 
     async fn commit(&mut self) -> Result<(), Error> {
-        let (run, mut client) = (self.run, self.run.client());
+        let run = self.run;
+        let mut client = self.run.client();
         let coordinator = client.coordinator(CONSUMER_GROUP).await?;
         let owned = |id: &PartitionId| {
             TopicPartitions::default().with_topic_id(id.topic).with_partitions(vec![id.index])
@@ -253,7 +255,8 @@ impl<'a> Member<'a> {
     }
 
     async fn accept(&mut self) -> Result<(), Error> {
-        let (run, mut client) = (self.run, self.run.client());
+        let run = self.run;
+        let mut client = self.run.client();
         let coordinator = client.coordinator(SHARE_GROUP).await?;
         let request = Sharer(SHARE_GROUP, self.id).heartbeat(self.epoch, &run.topics);
         let response = client.call_in(coordinator, 1, &request).await?;

@@ -109,7 +109,8 @@ pub fn allowing(user: &str, topic: &str) -> Acl {
 }
 
 fn read_acl(user: &str, permission: i8, pattern_type: i8, name: &str) -> Acl {
-    let (topic, read) = (2, 3);
+    let topic = 2;
+    let read = 3;
     Acl {
         resource_type: topic,
         resource_name: name.to_owned(),

@@ -126,7 +126,8 @@ impl fmt::Display for History {
         f.write_str(&names.join(" "))?;
         for Step { after, row, target, topic, length } in &self.steps {
             let (target, _) = TARGETS.iter().find(|it| it.1 == *target).expect("each has a name");
-            let (after, length) = (after.as_millis(), length.as_millis());
+            let after = after.as_millis();
+            let length = length.as_millis();
             write!(f, "; +{after} {} {target} {topic} {length}", row.name)?;
         }
         Ok(())

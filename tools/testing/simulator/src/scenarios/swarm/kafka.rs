@@ -50,7 +50,8 @@ struct Partition {
 impl Kafka {
     /// Follows the faults and the metadata.
     pub fn follow(&mut self, run: &Run) {
-        let (site, faults) = (run.site(), run.faults.all());
+        let site = run.site();
+        let faults = run.faults.all();
         for node in faults.iter().filter(|it| !it.is_brief).filter_map(|it| it.node) {
             self.harmed_at.insert(node, now());
         }
@@ -67,7 +68,8 @@ impl Kafka {
         let is_trusted = |node: &i32| {
             self.harmed_at.get(node).is_none_or(|at| now().since(*at) > run.history.session())
         };
-        let (is_cut, lags) = (are_rooms_cut(run), run.faults.has(Harm::SlowFollowers));
+        let is_cut = are_rooms_cut(run);
+        let lags = run.faults.has(Harm::SlowFollowers);
         for partition in run.partitions() {
             let (it, Some(told)) =
                 (self.partitions.entry(partition).or_default(), site.partition(partition))
@@ -142,7 +144,8 @@ impl Kafka {
     /// The leader of a partition, if it has no fault, but hears neither the quorum nor an in-sync follower. With racks, only the
     /// followers of the other rack count.
     pub fn lone_leader(run: &Run, partition: TopicPartition) -> Option<i32> {
-        let (told, image) = (run.site().partition(partition)?, run.site().image());
+        let told = run.site().partition(partition)?;
+        let image = run.site().image();
         let leader = run.site().leader(partition).filter(|id| run.faults.spare(*id))?;
         let is_heard = |id: &NodeId| {
             let is_beside = image.rack(*id).is_some() && image.rack(*id) == image.rack(told.leader);

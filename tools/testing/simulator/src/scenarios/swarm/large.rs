@@ -30,7 +30,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// Makes all disks small, and fills most of them with records. The later steps meet these disks.
 pub async fn fill_small_disks(run: &Run) {
-    let (site, topic, count) = (run.site(), "filler", 4 + random_u64() % 8);
+    let site = run.site();
+    let topic = "filler";
+    let count = 4 + random_u64() % 8;
     create_unjudged(run, topic, count as i32, usize::MAX).await;
     let used = site.members.iter().map(|it| run.control.disk_used(it.machine)).max();
     site.capacity.set(used.map(|it| it + FREE_BYTES));
@@ -43,7 +45,8 @@ pub async fn fill_small_disks(run: &Run) {
 
 /// Consumers and producers behind slow links move one large batch each. They finish, unless their broker has a fault.
 pub async fn use_slow_links(run: &Run) {
-    let (topic, pattern) = ("large", (0..=250).collect::<Vec<u8>>());
+    let topic = "large";
+    let pattern = (0..=250).collect::<Vec<u8>>();
     create_unjudged(run, topic, 1, 2).await;
     let batch = one_record(&pattern.repeat(LARGE_BYTES / pattern.len()));
     let broker = write(run, TopicPartition::first(topic), &batch).await;

@@ -100,8 +100,9 @@ pub enum Subject {
 impl Excuse {
     /// An open excuse for everything.
     pub const fn all(name: &'static str) -> Self {
-        let (offsets, times, subject) =
-            (0..i64::MAX, Instant(0)..Instant::NEVER, Subject::Everything);
+        let offsets = 0..i64::MAX;
+        let times = Instant(0)..Instant::NEVER;
+        let subject = Subject::Everything;
         Self { name, partition: None, subject, broker: None, acks: Acks::All, offsets, times }
     }
 
@@ -234,7 +235,8 @@ impl Ledger {
     /// The record with that id is about to be sent. Its only header must have the id, from [`RecordId::value`].
     pub fn sending(&mut self, id: RecordId, sent: Sent) {
         assert_eq!(id, self.next_id(id.producer));
-        let (is_void, deliveries) = (sent.is_transactional, Vec::new());
+        let is_void = sent.is_transactional;
+        let deliveries = Vec::new();
         self.records.push(Record { id, sent, is_void, receipt: None, deliveries, removal: None });
     }
 
@@ -391,13 +393,14 @@ impl Ledger {
                 self.records[id.number as usize].sent.key.as_ref().map(|key| (key, offset)),
             );
         }
-        let (mut history, mut lost, mut used) =
-            (PartitionHistory::default(), Vec::new(), Vec::new());
+        let mut history = PartitionHistory::default();
+        let mut lost = Vec::new();
+        let mut used = Vec::new();
         let broken =
             |violation| format!("Kept: a record is moved or doubled: {violation}, in {partition}");
         for record in self.records_of(partition) {
-            let (Record { id, sent, .. }, offsets) =
-                (record, found.remove(&record.id).unwrap_or_default());
+            let Record { id, sent, .. } = record;
+            let offsets = found.remove(&record.id).unwrap_or_default();
             history.sending(*id, sent.is_idempotent, Made::of_batch(sent.time.0, 0, 1));
             if offsets.is_empty() && record.removal.is_some_and(|it| it.since < at) {
                 continue;
@@ -455,8 +458,8 @@ impl Ledger {
         found: Option<i64>,
     ) -> Verdict {
         let commits = self.commits.get(&(partition, group)).map_or(&[][..], Vec::as_slice);
-        let (floor, found) =
-            (self.last_commit((partition, group)).unwrap_or(0), found.unwrap_or(0));
+        let floor = self.last_commit((partition, group)).unwrap_or(0);
+        let found = found.unwrap_or(0);
         let mut history = Commits::default();
         history.committing(floor);
         for commit in commits.iter().filter(|it| it.receipt.is_none()) {

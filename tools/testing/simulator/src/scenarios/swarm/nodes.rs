@@ -41,9 +41,11 @@ pub async fn roll(run: &Run, _: Step) -> Option<()> {
 /// Moves all replicas off a broker, and unregisters it. It then joins with an empty disk, and gets them back.
 pub async fn replace_broker(run: &Run, step: Step) -> Option<()> {
     run.until_calm().await;
-    let (site, image) = (run.site(), run.site().image());
+    let site = run.site();
+    let image = run.site().image();
     let member = site.find(step).filter(|it| !it.is_controller())?;
-    let (id, mut moved) = (NodeId(member.id), Vec::new());
+    let id = NodeId(member.id);
+    let mut moved = Vec::new();
     run.tell(format_args!("remove broker {id}"));
     for topic in image.topics.iter() {
         for (index, told) in topic.partitions().filter(|(_, it)| it.replicas.contains(&id)) {
@@ -95,7 +97,9 @@ pub async fn balance(run: &Run, step: Step) -> Option<()> {
 /// Plans moves for all partitions, and asks for them. All partitions count as equally large.
 async fn carry_out(run: &Run, plan: impl FnOnce(&mut Planner<'_>)) {
     run.until_calm().await;
-    let (image, mut places, mut partitions) = (run.site().image(), Vec::new(), Vec::new());
+    let image = run.site().image();
+    let mut places = Vec::new();
+    let mut partitions = Vec::new();
     for topic in image.topics.iter() {
         for (index, told) in topic.partitions() {
             places.push((&*topic.name, index));
@@ -120,7 +124,8 @@ async fn carry_out(run: &Run, plan: impl FnOnce(&mut Planner<'_>)) {
 /// If the step is long, the broker is then killed on the same slow network.
 pub async fn reset_connections(run: &Run, step: Step) -> Option<()> {
     run.until_calm().await;
-    let (control, broker) = (&run.control, run.site().find(step).filter(|it| it.is_broker())?);
+    let control = &run.control;
+    let broker = run.site().find(step).filter(|it| it.is_broker())?;
     let latency_ms = random_u64() % (REFUSED_MS_MAX / MESSAGES);
     let refused_ms = random_u64() % (REFUSED_MS_MAX - MESSAGES * latency_ms);
     run.tell(format_args!("refuse broker {} for {refused_ms} ms", broker.id));

@@ -98,9 +98,11 @@ pub async fn move_leader(run: &Run) {
 /// Each writer has its broker. They begin together, and sometimes have the same schema.
 pub async fn race(run: &Run) {
     let write = async |place: usize, shared: Option<String>| {
-        let (site, is_deleted) = (run.site(), shared.is_none() && random_u64().is_multiple_of(3));
+        let site = run.site();
+        let is_deleted = shared.is_none() && random_u64().is_multiple_of(3);
         let hosts = hosts(site);
-        let (host, name) = (hosts[place % hosts.len()], shared.unwrap_or_else(|| new_name(run)));
+        let host = hosts[place % hosts.len()];
+        let name = shared.unwrap_or_else(|| new_name(run));
         let Ok(id) = register(run, site, host, &name).await else { return };
         if is_deleted {
             run.schemas.acknowledged.borrow_mut().entry(id).and_modify(|it| it.may_be_gone = true);

@@ -66,7 +66,9 @@ thread_local! {
 pub(super) fn begin(history: &History) {
     let rows = history.rows.iter().map(|row| row.name).collect();
     NOTES.with_borrow_mut(|it| {
-        (it.story, it.rows, it.reached) = (Vec::new(), rows, BTreeSet::new());
+        it.story = Vec::new();
+        it.rows = rows;
+        it.reached = BTreeSet::new();
     });
 }
 
@@ -142,7 +144,8 @@ fn pair(one: &str, other: &str) -> String {
 
 /// Whether a run can have both rows, with all that they need.
 fn can_meet(one: &'static Row, other: &'static Row) -> bool {
-    let (mut rows, mut at) = (vec![one, other], 0);
+    let mut rows = vec![one, other];
+    let mut at = 0;
     while let Some(row) = rows.get(at).copied() {
         rows.extend(row.needs.iter().filter_map(|name| Row::named(name)));
         at += 1;

@@ -82,7 +82,8 @@ pub struct Run {
 
 impl Run {
     pub fn new(world: &World, history: History) -> Rc<Self> {
-        let (bucket, server) = (Bucket::new(), world.machine("store"));
+        let bucket = Bucket::new();
+        let server = world.machine("store");
         let store = SocketAddr::new(world.address(server), 9000);
         world.spawn_on(server, Rc::clone(&bucket).serve(store));
         let mut healthy_network = NetFaults::default();

@@ -16,8 +16,11 @@ pub fn replay(history: &History, seed: u64, trace_lines: usize) -> Result<String
 pub fn explain(given: Option<&History>, failure: &Failure, runs_max: usize) -> String {
     let seed = failure.seed;
     let mut best = given.cloned().unwrap_or_else(|| History::of(seed));
-    let (mut story, mut message) = (report::story(), failure.message.clone());
-    let (mut runs, mut at, mut is_shorter) = (0, 0, false);
+    let mut story = report::story();
+    let mut message = failure.message.clone();
+    let mut runs = 0;
+    let mut at = 0;
+    let mut is_shorter = false;
     while runs < runs_max {
         let Some(candidate) = shorter(&best).into_iter().nth(at) else {
             // What one part needed may have gone since it was tried.
@@ -30,7 +33,10 @@ pub fn explain(given: Option<&History>, failure: &Failure, runs_max: usize) -> S
         runs += 1;
         match replay(&candidate, seed, 0) {
             Err(it) if rule(&it.message) == rule(&failure.message) => {
-                (best, story, message, is_shorter) = (candidate, report::story(), it.message, true);
+                best = candidate;
+                story = report::story();
+                message = it.message;
+                is_shorter = true;
             }
             _ => at += 1,
         }
@@ -53,7 +59,8 @@ fn shorter(history: &History) -> Vec<History> {
     });
     let without_rows = (0..history.rows.len()).rev().map(|at| {
         let mut it = history.clone();
-        let (name, topics) = (it.rows.remove(at).name, it.topics());
+        let name = it.rows.remove(at).name;
+        let topics = it.topics();
         for step in it.steps.iter_mut().filter(|step| step.topic == name) {
             step.topic = topics.first().copied().unwrap_or(name);
         }

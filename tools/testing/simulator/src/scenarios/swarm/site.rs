@@ -85,7 +85,8 @@ impl Seen {
 impl Site {
     /// The cluster of the history. A second site has one node, unless it is there for a restore.
     pub fn new(world: &World, history: &History, store: SocketAddr, is_second: bool) -> Self {
-        let (mut properties, mut shape) = (PROPERTIES.to_owned(), (1, true));
+        let mut properties = PROPERTIES.to_owned();
+        let mut shape = (1, true);
         for row in history.rows.iter().filter(|_| !is_second || history.has("live-backup")) {
             match row.kind {
                 Kind::Cluster(controllers, combined) => shape = (controllers, combined),
@@ -102,7 +103,8 @@ impl Site {
         if history.has("tiered") {
             properties += &tiered_to(store, 1_000);
         }
-        let ((controllers, combined), has_rooms) = (shape, history.has("two-rooms"));
+        let (controllers, combined) = shape;
+        let has_rooms = history.has("two-rooms");
         let dynamic = history.has("dynamic-quorum") && !is_second;
         let has_spares = has_rooms || history.has("spare-broker");
         let layout = Layout { controllers, combined, dynamic, has_spares };
@@ -169,11 +171,14 @@ impl Site {
     }
 
     pub fn boot(&self, member: &Member) {
-        let (seen, id, control) = (Rc::clone(&self.seen), member.id, self.control.clone());
+        let seen = Rc::clone(&self.seen);
+        let id = member.id;
+        let control = self.control.clone();
         let witness = Rc::clone(member.witness());
         seen.probes.borrow_mut().remove(&id);
         let started = move |probe: Probe| {
-            let (probe, seen) = (Rc::new(probe), Rc::clone(&seen));
+            let probe = Rc::new(probe);
+            let seen = Rc::clone(&seen);
             seen.probes.borrow_mut().entry(id).or_default().push(Rc::downgrade(&probe));
             witness.watch(&control, NodeId(id), probe, move |image, offset, delta| {
                 seen.published(image, offset, delta);
@@ -242,7 +247,8 @@ impl Site {
 
     /// The state of a replica on a running node.
     pub fn replica(&self, partition: TopicPartition, node: i32) -> Option<ReplicaState> {
-        let (id, mut found) = (self.id(partition)?, None);
+        let id = self.id(partition)?;
+        let mut found = None;
         let probes = self.seen.probes.borrow();
         for probe in probes.get(&node).filter(|_| self.runs(node))?.iter().filter_map(Weak::upgrade)
         {

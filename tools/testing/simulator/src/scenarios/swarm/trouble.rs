@@ -77,7 +77,8 @@ impl Run {
         if self.has("lagging-followers") {
             let machines: Vec<_> = self.site().brokers().map(|it| it.machine).collect();
             for follower in machines.clone() {
-                let (control, machines) = (self.control.clone(), machines.clone());
+                let control = self.control.clone();
+                let machines = machines.clone();
                 let lag = Duration::from_millis(random_u64() % LAG_MS_MAX);
                 self.clients.hurry(lag);
                 set_lagging(&control, &machines, follower, true);

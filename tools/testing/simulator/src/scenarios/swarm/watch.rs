@@ -61,7 +61,8 @@ pub async fn watch(run: Rc<Run>) {
         }
         run.judge_kill();
         run.kafka.borrow_mut().follow(&run);
-        let (expected, bound) = (expected(&run, &has_clients), run.history.session() + FAILOVER);
+        let expected = expected(&run, &has_clients);
+        let bound = run.history.session() + FAILOVER;
         run.judge(|ledger| ledger.expect(&expected, now(), run.clients.claims.get().until, bound));
     }
 }
@@ -153,7 +154,8 @@ fn note_deletions(run: &Run) {
 
 /// The deletion of the first local segment, if a node leads a partition with local retention, and the store has a copy.
 fn deletion(run: &Run, partition: TopicPartition, node: i32) -> Option<Service> {
-    let (site, topic) = (run.site(), partition.topic);
+    let site = run.site();
+    let topic = partition.topic;
     let state = site.replica(partition, node).filter(|it| it.leads_in.is_some())?;
     let first = format!("{}{:020}-", names::partition_prefix(topic, state.id), state.local_start.0);
     let is_manifest =
@@ -166,7 +168,9 @@ fn deletion(run: &Run, partition: TopicPartition, node: i32) -> Option<Service> 
 
 /// The services for which a client waits, and which it must get.
 fn expected(run: &Run, has_clients: &BTreeSet<TopicPartition>) -> Vec<(Service, Expected)> {
-    let (mut all, claims, mut partitions) = (vec![], run.clients.claims.get(), run.partitions());
+    let mut all = vec![];
+    let claims = run.clients.claims.get();
+    let mut partitions = run.partitions();
     partitions.retain(|it| has_clients.contains(it));
     // Nobody can tell what Apache Kafka would serve on a network that fails at random.
     if run.clients.is_held() || run.faults.has(Harm::Flaky) {

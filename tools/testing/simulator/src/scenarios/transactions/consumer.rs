@@ -44,7 +44,8 @@ impl Consumer {
 
     /// Reads until no transaction is open. A new leader's high watermark may be behind for a moment.
     pub async fn read_to_end(&mut self) {
-        let (mut quiet, mut moved) = (0, now());
+        let mut quiet = 0;
+        let mut moved = now();
         while quiet < 10 {
             let before = self.offset;
             quiet = if self.fetch(Source::Leader).await == before { quiet + 1 } else { 0 };
@@ -76,11 +77,13 @@ impl Consumer {
         });
         let found =
             response.await.expect("a fetch succeeds").responses.remove(0).partitions.remove(0);
-        let (bytes, mut listed) = (found.records.unwrap_or_default(), found.aborted_transactions);
+        let bytes = found.records.unwrap_or_default();
+        let mut listed = found.aborted_transactions;
         let mut aborted = BTreeSet::new();
         // The last batch may be cut off.
         for (_, header, batch) in batches(&bytes).map_while(Result::ok) {
-            let (producer, last) = (header.producer_id.0, header.last_offset().0);
+            let producer = header.producer_id.0;
+            let last = header.last_offset().0;
             assert!(last < found.last_stable_offset, "offset {last} is not stable");
             if let Some(listed) = &mut listed {
                 let begun = listed.extract_if(.., |it| it.first_offset <= last);

@@ -18,7 +18,8 @@ pub async fn begin_near_the_end(control: &Control, members: &[Member], mut broke
     for (producer_id, id) in (FIRST_PRODUCER_ID..).zip(IDS) {
         // Java's hash of a string with one letter is that letter.
         let &[letter] = id.as_bytes() else { panic!("{id} has more than one letter") };
-        let (key, epoch) = ([0, 0, 0, 1, letter], i16::MAX - 1 - (control.random() % 16) as i16);
+        let key = [0, 0, 0, 1, letter];
+        let epoch = i16::MAX - 1 - (control.random() % 16) as i16;
         let mut batch = BatchBuilder::new(Offset::ZERO);
         batch.push(wall_clock(), Some(&key), Some(&empty_state(producer_id, epoch)), &[]);
         let partition = ("__transaction_state", (letter % STATE_PARTITIONS).into());
@@ -33,8 +34,11 @@ pub async fn begin_near_the_end(control: &Control, members: &[Member], mut broke
 
 /// Version 0 of Kafka's TransactionLogValue, in the state Empty.
 fn empty_state(producer_id: i64, epoch: i16) -> Vec<u8> {
-    let (version, timeout_ms, state, no_partitions, not_started) =
-        (0_i16, 1_i32, 0, -1_i32, -1_i64);
+    let version = 0_i16;
+    let timeout_ms = 1_i32;
+    let state = 0;
+    let no_partitions = -1_i32;
+    let not_started = -1_i64;
     let fields: [&[u8]; 8] = [
         &version.to_be_bytes(),
         &producer_id.to_be_bytes(),

@@ -86,7 +86,8 @@ pub fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
         members.into_iter().map(|member| member.in_cluster(Uuid(id))).collect::<Vec<_>>()
     });
     let (from, to) = (addresses(&control, &source), addresses(&control, &target));
-    let (kinds, clients) = (Kinds::draw(&control), world.machine("clients"));
+    let kinds = Kinds::draw(&control);
+    let clients = world.machine("clients");
     let mirrors = ["mirror 1", "mirror 2"].map(|name| world.machine(name));
     let keys = [
         ("b->a.enabled", "false"),
@@ -111,7 +112,8 @@ pub fn play_with(world: &World, is_exact: bool, is_short: bool) -> Stats {
         }
         ends.push(start_on(&control, clients, write_keys(client(&from), Rc::clone(&run))));
         let boot = |machine| {
-            let (config, host) = (config.clone(), Rc::new(Process(control.clone())));
+            let config = config.clone();
+            let host = Rc::new(Process(control.clone()));
             control.boot(machine, 1, move |_| {
                 let flow = Flow::new(config.clone(), Simulated, Simulated, host.clone());
                 async move { Box::pin(flow.run()).await.expect("the configuration is right") }
@@ -209,7 +211,8 @@ async fn surely<T>(mut call: impl AsyncFnMut() -> Result<T, Error>) -> T {
 }
 
 fn record(number: u64) -> BTreeMap<i32, Vec<Outgoing>> {
-    let (key, value) = (Some(vec![(number % KEYS) as u8]), Some(number.to_be_bytes().to_vec()));
+    let key = Some(vec![(number % KEYS) as u8]);
+    let value = Some(number.to_be_bytes().to_vec());
     BTreeMap::from([(
         0,
         vec![Outgoing { key, value, headers: Vec::new(), timestamp: wall_clock().0 }],
@@ -271,14 +274,17 @@ async fn until_equal(from: &[SocketAddr], to: &[SocketAddr], is_exact: bool) -> 
             .map(|it| (is_exact.then_some(it.offset), it.timestamp, it.key, it.value))
             .collect::<Vec<_>>()
     };
-    let (mut source, mut target, mut count) = (client(from), client(to), 0);
+    let mut source = client(from);
+    let mut target = client(to);
+    let mut count = 0;
     for (topic, index) in (0..PARTITIONS).map(|index| (TOPIC, index)).chain([(COMPACTED, 0)]) {
         loop {
             let (copy, is_copy_stable) =
                 surely(async || read(&mut target, topic, index).await).await;
             let (original, is_stable) =
                 surely(async || read(&mut source, topic, index).await).await;
-            let (copy, original) = (seen(copy), seen(original));
+            let copy = seen(copy);
+            let original = seen(original);
             let is_equal = if topic == COMPACTED {
                 let latest = |records: &[(_, _, Option<Bytes>, _)]| {
                     records

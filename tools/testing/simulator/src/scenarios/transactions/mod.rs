@@ -66,10 +66,12 @@ pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats
         Some(_) => (None, Source::Leader, ShareGroup::properties(&control)),
         None => (Some(Table::new(&control)), Source::AnyReplica, Table::properties(&control)),
     };
-    let (properties, run) = (properties + &more, Rc::new(Run { table, ..Run::default() }));
+    let properties = properties + &more;
+    let run = Rc::new(Run { table, ..Run::default() });
     let members = members_with(world, 3, coin(), &properties, || 1 + usize::from(coin()));
     let addresses = addresses(&control, &members);
-    let (kinds, clients) = (Kinds::draw(&control), world.machine("clients"));
+    let kinds = Kinds::draw(&control);
+    let clients = world.machine("clients");
     control.note(format_args!("{properties:?}, {kinds:?}"));
     world.run(async move {
         start_all(&control, &members).await;
@@ -90,7 +92,8 @@ pub(super) fn play_beside(world: &World, group: Option<Rc<ShareGroup>>) -> Stats
         });
         let producers: Vec<_> = producers.collect();
         let consumers = (0..PARTITIONS).map(|partition| {
-            let (mut consumer, run) = (Consumer::new(brokers(), TOPIC, partition), Rc::clone(&run));
+            let mut consumer = Consumer::new(brokers(), TOPIC, partition);
+            let run = Rc::clone(&run);
             start_on(&control, clients, async move {
                 while !run.have_producers_ended.get() {
                     consumer.fetch(source).await;

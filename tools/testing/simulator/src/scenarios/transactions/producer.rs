@@ -117,7 +117,8 @@ impl Producer {
         let request = init_request(Some(self.name), TIMEOUT_MS.into());
         let response = self.brokers.ask((4, 0), &request, |it| it.error_code).await;
         let response = response.expect("a new producer gets an epoch");
-        (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
+        self.id = response.producer_id;
+        self.epoch = response.producer_epoch;
         (self.sequences, self.brokers.has_lost_request) = Default::default();
     }
 
@@ -175,7 +176,8 @@ impl Producer {
         for record in records {
             batch.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), &[]);
         }
-        let (version, id) = (if self.is_version_2 { 12 } else { 11 }, transactional_id(self.name));
+        let version = if self.is_version_2 { 12 } else { 11 };
+        let id = transactional_id(self.name);
         let offset =
             self.brokers.produce(version, Some(id), (topic, partition), batch.build()).await?;
         *sequence += records.len() as i32;
@@ -204,7 +206,8 @@ impl Producer {
         let version = if self.is_version_2 { 5 } else { 4 };
         let response = self.brokers.ask((version, 0), &request, |it| it.error_code).await?;
         if self.is_version_2 {
-            (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
+            self.id = response.producer_id;
+            self.epoch = response.producer_epoch;
             self.sequences.clear();
         }
         Ok(())

@@ -90,15 +90,18 @@ impl Table {
         let expected: BTreeMap<_, _> =
             last.into_values().filter(|it| it.1.value.is_some()).collect();
         for replica in replicas {
-            let (mut fewest, mut until) = (usize::MAX, now());
+            let mut fewest = usize::MAX;
+            let mut until = now();
             // A pass between two fetches may remove a marker, so one wrong result is no failure.
             while let found = read(*replica).await
                 && found != expected
             {
                 if found.len() < fewest {
-                    (fewest, until) = (found.len(), now().after(PROGRESS_WITHIN));
+                    fewest = found.len();
+                    until = now().after(PROGRESS_WITHIN);
                 }
-                let (missing, extra) = (only_in(&expected, &found), only_in(&found, &expected));
+                let missing = only_in(&expected, &found);
+                let extra = only_in(&found, &expected);
                 let what = if missing.is_empty() { "keeps records" } else { "lacks records" };
                 assert!(
                     now() < until,

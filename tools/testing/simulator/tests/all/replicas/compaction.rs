@@ -205,7 +205,8 @@ fn a_follower_with_an_outdated_isr_keeps_its_tombstones() {
 
 /// Broker 5 removes the tombstone of [`KEY`], and the leader, broker 6, does not compact. Copies are slow from then on.
 async fn delete_behind_the_leader(cluster: &Cluster) {
-    let (control, first) = (&cluster.control, cluster.members[5].machine);
+    let control = &cluster.control;
+    let first = cluster.members[5].machine;
     control.hang(first, ".log.cleaned");
     write(cluster, KEY, Some(b"value")).await;
     for key in 0..10_u8 {
@@ -292,7 +293,8 @@ fn a_topic_that_is_no_longer_compacted_gets_no_deleted_key_back() {
 
 /// Broker 4 returns with a disk that has [`KEY`]. The topic has got `policy` after the tombstone expired.
 async fn restore_a_snapshot(cluster: &Cluster, policy: &str) {
-    let (control, machine) = (&cluster.control, cluster.members[3].machine);
+    let control = &cluster.control;
+    let machine = cluster.members[3].machine;
     write_and_leave(cluster, crash).await;
     let snapshot = control.image(machine);
     boot(cluster);

@@ -38,7 +38,8 @@ async fn reset_leader(cluster: &Rc<Cluster>, from: fn(&Member) -> bool) -> (i32,
     sleep(100 * MILLI).await;
     let others = cluster.members.iter().filter(|member| member.id != id && from(member));
     let others: Vec<_> = others.map(|member| member.machine).collect();
-    let (machine, until) = (leader.machine, now().after(Duration::from_secs(4)));
+    let machine = leader.machine;
+    let until = now().after(Duration::from_secs(4));
     spawn(async move {
         while now() < until {
             for other in &others {
@@ -122,9 +123,11 @@ async fn producer_id(client: &mut Client) -> i64 {
 #[test]
 fn all_shards_hand_out_producer_ids_while_the_controller_is_down() {
     let world = World::new(1);
-    let (control, members) = (world.control(), members_with(&world, 1, false, SESSIONS, || 2));
+    let control = world.control();
+    let members = members_with(&world, 1, false, SESSIONS, || 2);
     world.run(async move {
-        let (controller, broker) = (&members[0], &members[1]);
+        let controller = &members[0];
+        let broker = &members[1];
         start_all(&control, &members[..2]).await;
         sleep(Duration::from_secs(5)).await;
         // Connections that stay open are spread over the shards.
@@ -177,7 +180,8 @@ fn only_a_member_of_a_group_gets_the_topic_that_its_metadata_request_creates() {
 
 /// The controllers are formatted again by mistake. The brokers have the last copies of the metadata.
 async fn format_controllers_again(cluster: &Cluster) {
-    let (control, (controllers, brokers)) = (&cluster.control, cluster.members.split_at(3));
+    let control = &cluster.control;
+    let (controllers, brokers) = cluster.members.split_at(3);
     for member in brokers.iter().chain(controllers) {
         member.stop(control).await;
     }

@@ -93,7 +93,9 @@ fn segments(cluster: &Cluster, member: &Member, fits: impl Fn(&str) -> bool) -> 
 #[test]
 fn a_replica_that_the_metadata_does_not_know_is_kept() {
     Cluster::with(async |cluster| {
-        let (control, member, other) = (&cluster.control, &cluster.members[3], &cluster.members[4]);
+        let control = &cluster.control;
+        let member = &cluster.members[3];
+        let other = &cluster.members[4];
         create(&cluster, "u", 1, &[other.id]).await;
         cluster.until("it moves", async |it| it.assign(&[5, 6]).await).await;
         sleep(Duration::from_secs(2)).await;
@@ -214,7 +216,8 @@ fn a_follower_with_a_hanging_disk_copies_the_partitions_of_its_other_disks() {
         });
         cluster.control.hang(follower.machine, "/second");
         cluster.control.keep_trace(usize::MAX);
-        let (leader, mut waits) = (cluster.broker(4).unwrap().1, Vec::new());
+        let leader = cluster.broker(4).unwrap().1;
+        let mut waits = Vec::new();
         for &index in hanging.iter().cycle().take(12) {
             let mut other = Client::connect(leader, PATIENCE).await.unwrap();
             spawn(async move {
@@ -258,7 +261,8 @@ fn acks_all_does_not_wait_out_the_lag_time_of_a_follower_whose_log_directory_fai
 fn acks_all_continues_soon_after_an_election_although_a_busy_broker_must_truncate() {
     const MILLI: Duration = Duration::from_millis(1);
     Cluster::with_properties(&[DEFAULT_TIMEOUTS], async |cluster| {
-        let (control, (leader, mut replicas)) = (&cluster.control, cluster.led().await);
+        let control = &cluster.control;
+        let (leader, mut replicas) = cluster.led().await;
         replicas.sort_by_key(|id| *id == leader);
         let [(new, new_address), (third, _), (old, address)] =
             [0, 1, 2].map(|at| cluster.broker(replicas[at]).unwrap());
@@ -365,13 +369,15 @@ fn a_full_leader_stays_until_its_successor_has_the_records_of_acks_1() {
     Cluster::with(async |cluster| {
         assert!(cluster.configure(2, "min.insync.replicas", "2").await);
         sleep(Duration::from_secs(2)).await;
-        let (control, (leader, brokers)) = (&cluster.control, cluster.led().await);
+        let control = &cluster.control;
+        let (leader, brokers) = cluster.led().await;
         let machine = |id| cluster.broker(id).unwrap().0.machine;
         for &id in &brokers {
             let free = if id == leader { 40 << 20 } else { 2 << 20 };
             control.set_capacity(machine(id), Some(control.disk_used(machine(id)) + free));
         }
-        let (address, mut end) = (cluster.broker(leader).unwrap().1, 1);
+        let address = cluster.broker(leader).unwrap().1;
+        let mut end = 1;
         while cluster.produce_with(address, 500_000, 1).await == Some(ErrorCode::None) {
             end += 1;
             sleep(Duration::from_millis(200)).await;
@@ -410,7 +416,8 @@ fn a_replica_that_refuses_records_for_a_full_disk_leaves_the_isr_and_retention_b
             let (leader, in_sync) = cluster.led().await;
             let full = in_sync.into_iter().find(|id| (*id == leader) == is_leader).unwrap();
             let mut client = create(&cluster, "wide", 30, &[full]).await;
-            let (control, machine) = (&cluster.control, cluster.broker(full).unwrap().0.machine);
+            let control = &cluster.control;
+            let machine = cluster.broker(full).unwrap().0.machine;
             control.set_capacity(machine, Some(control.disk_used(machine)));
             for index in 0..30 {
                 error_of_produce(&mut client, "wide", index, &vec![0; 900_000]).await;
@@ -440,7 +447,8 @@ fn the_reserve_lets_a_broker_replay_its_journal_on_a_full_disk() {
 #[test]
 fn a_broker_that_has_no_space_for_its_journal_ends_and_starts_once_there_is_space() {
     Cluster::with(async |cluster| {
-        let (control, member) = (&cluster.control, &cluster.members[3]);
+        let control = &cluster.control;
+        let member = &cluster.members[3];
         start_with_a_journal_on_a_full_disk(&cluster, false).await;
         control.set_capacity(member.machine, Some(0)); // Other programs take all that it frees.
         control.ended(member.machine).await;
@@ -454,7 +462,8 @@ fn a_broker_that_has_no_space_for_its_journal_ends_and_starts_once_there_is_spac
 
 /// A power failure has undone the allocation of a segment whose records are in the journal. Other files have taken that space.
 async fn start_with_a_journal_on_a_full_disk(cluster: &Cluster, has_reserve: bool) {
-    let (control, member) = (&cluster.control, &cluster.members[3]);
+    let control = &cluster.control;
+    let member = &cluster.members[3];
     // The first records are written before there is a journal file. They stay in the segment's first page.
     for (bytes, pause_ms) in [(10, 100); 30].into_iter().chain([(5_000, 0); 10]) {
         assert!(cluster.produce(bytes).await);
@@ -481,7 +490,8 @@ async fn fill_and_free(cluster: Rc<Cluster>, acks: i16, free_mib: [u64; 3]) {
     assert!(cluster.configure(2, "file.delete.delay.ms", "0").await);
     assert!(cluster.configure(2, "min.insync.replicas", "2").await);
     sleep(Duration::from_secs(2)).await;
-    let (control, (leader, mut brokers)) = (&cluster.control, cluster.led().await);
+    let control = &cluster.control;
+    let (leader, mut brokers) = cluster.led().await;
     brokers.sort_by_key(|id| *id != leader);
     for (id, free) in brokers.into_iter().zip(free_mib) {
         let machine = cluster.broker(id).unwrap().0.machine;

@@ -170,7 +170,8 @@ fn new_partitions_take_records_beside_a_disk_that_hangs() {
     Cluster::with_properties(&[TIMEOUTS], async |cluster| {
         sleep(Duration::from_secs(2)).await;
         cluster.freeze_disk(4);
-        let (began, topics) = (now(), ["a", "b", "c", "d", "e", "f"]);
+        let began = now();
+        let topics = ["a", "b", "c", "d", "e", "f"];
         for topic in topics {
             cluster.until("it is created", async |it| it.create(topic).await).await;
         }
@@ -265,7 +266,8 @@ async fn replace_two_voters(cluster: &Cluster) {
 }
 
 async fn exits_with_its_log(cluster: &Cluster, before: &[u8]) {
-    let (control, machine) = (&cluster.control, cluster.node(1).machine);
+    let control = &cluster.control;
+    let machine = cluster.node(1).machine;
     cluster.until("the voter exits", async |_| !control.is_running(machine)).await;
     assert!(control.trace().contains("`flowstone metadata recover`"));
     let after = cluster.metadata_log(1);
@@ -302,7 +304,8 @@ fn a_running_voter_keeps_its_metadata_from_two_empty_voters() {
 fn a_broker_reports_the_damage_that_compaction_has_found() {
     const DAMAGED: &str = "/data/t-0/00000000000000000000.log";
     Cluster::with(async |cluster| {
-        let (control, member) = (&cluster.control, cluster.node(4));
+        let control = &cluster.control;
+        let member = cluster.node(4);
         assert!(cluster.configure(2, "segment.bytes", "1048576").await);
         for _ in 0..3 {
             assert!(cluster.produce(600_000).await);

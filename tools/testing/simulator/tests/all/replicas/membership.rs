@@ -21,7 +21,8 @@ async fn fill_metadata_log(cluster: &Cluster) {
 #[test]
 fn a_broker_that_cannot_store_the_metadata_is_fenced_until_it_has_space() {
     Cluster::with(async |cluster| {
-        let (control, machine) = (&cluster.control, cluster.members[3].machine);
+        let control = &cluster.control;
+        let machine = cluster.members[3].machine;
         control.set_capacity(machine, Some(control.disk_used(machine)));
         fill_metadata_log(&cluster).await;
         cluster.until("it is fenced", async |it| it.brokers().await == [5, 6]).await;
@@ -34,11 +35,13 @@ fn a_broker_that_cannot_store_the_metadata_is_fenced_until_it_has_space() {
 #[test]
 fn a_broker_that_starts_with_a_full_metadata_disk_names_it_and_waits() {
     Cluster::with(async |cluster| {
-        let (control, member) = (&cluster.control, &cluster.members[3]);
+        let control = &cluster.control;
+        let member = &cluster.members[3];
         member.stop(control).await;
         control.set_capacity(member.machine, Some(control.disk_used(member.machine)));
         let replicas: Vec<_> = (0..3_000).map(|index| format!("{index}:100")).collect();
-        let (key, value) = ("leader.replication.throttled.replicas", replicas.join(","));
+        let key = "leader.replication.throttled.replicas";
+        let value = replicas.join(",");
         cluster.until("it changes", async |it| it.configure(2, key, &value).await).await;
         control.keep_trace(usize::MAX);
         member.boot(control);
@@ -83,7 +86,8 @@ fn a_broker_whose_metadata_disk_is_full_learns_of_new_leaders() {
 #[test]
 fn a_broker_with_a_full_disk_is_fenced_after_an_election() {
     Cluster::with(async |cluster| {
-        let (control, machine) = (&cluster.control, cluster.members[3].machine);
+        let control = &cluster.control;
+        let machine = cluster.members[3].machine;
         control.set_capacity(machine, Some(0)); // Other programs take all that it gives back.
         control.pause(machine, Duration::from_secs(8));
         for controller in &cluster.members[..3] {
@@ -153,7 +157,8 @@ fn a_limit_for_each_address_leaves_room_for_followers() {
 #[test]
 fn a_start_deletes_snapshots_that_have_come_in_part() {
     Cluster::with(async |cluster| {
-        let (control, member) = (&cluster.control, &cluster.members[3]);
+        let control = &cluster.control;
+        let member = &cluster.members[3];
         let snapshot = "/data/__cluster_metadata-0/00000000000000000007-0000000001.checkpoint";
         let paths = ["part", "tmp"].map(|suffix| PathBuf::from(format!("{snapshot}.{suffix}")));
         let found =
@@ -176,7 +181,9 @@ fn a_start_deletes_snapshots_that_have_come_in_part() {
 fn a_broker_that_is_killed_soon_after_its_neighbour_is_fenced_before_its_session_expires() {
     let sessions = "broker.heartbeat.interval.ms=20000\nbroker.session.timeout.ms=90000\n";
     Cluster::with_properties(&[sessions], async |cluster| {
-        let (control, first, second) = (&cluster.control, &cluster.members[4], &cluster.members[3]);
+        let control = &cluster.control;
+        let first = &cluster.members[4];
+        let second = &cluster.members[3];
         // Broker 4 must connect at its first attempt, because each attempt that fails causes a heartbeat.
         let latency = Duration::from_millis(20);
         control.set_net_faults(NetFaults { latency: (latency, latency), ..NetFaults::default() });

@@ -72,7 +72,8 @@ fn deleted_records_free_a_follower_whose_disk_is_full() {
         sleep(Duration::from_secs(2)).await;
         let (leader, in_sync) = cluster.led().await;
         let follower = in_sync.into_iter().find(|id| *id != leader).unwrap();
-        let (control, machine) = (&cluster.control, cluster.broker(follower).unwrap().0.machine);
+        let control = &cluster.control;
+        let machine = cluster.broker(follower).unwrap().0.machine;
         control.set_capacity(machine, Some(control.disk_used(machine)));
         while cluster.led().await.1.len() == 3 {
             cluster.produce(100_000).await;
@@ -86,7 +87,8 @@ fn deleted_records_free_a_follower_whose_disk_is_full() {
 #[test]
 fn a_controller_whose_disk_is_full_goes_on_once_it_has_space() {
     Cluster::with(async |cluster| {
-        let (control, key) = (&cluster.control, "leader.replication.throttled.replicas");
+        let control = &cluster.control;
+        let key = "leader.replication.throttled.replicas";
         for full in &cluster.members[..3] {
             control.set_capacity(full.machine, Some(control.disk_used(full.machine)));
             control.set_thin(full.machine, true);
@@ -105,7 +107,8 @@ fn a_controller_whose_disk_is_full_goes_on_once_it_has_space() {
 fn a_replaced_coordinator_tells_no_offsets() {
     Cluster::with(async |cluster| {
         let first = cluster.store_offset(7).await;
-        let (old, address) = (&cluster.members[first], cluster.addresses[first]);
+        let old = &cluster.members[first];
+        let address = cluster.addresses[first];
         let asked = now();
         assert_eq!(cluster.committed(address).await, Some(7));
         assert!(now().since(asked) < Duration::from_millis(50), "no fetch waits meanwhile");
@@ -126,8 +129,10 @@ fn a_replaced_coordinator_tells_no_offsets() {
 fn a_coordinator_below_the_minimum_isr_tells_no_offsets_without_a_controller() {
     Cluster::with_properties(&[SHORT_SESSIONS, "min.insync.replicas=2\n"], async |cluster| {
         let first = cluster.store_offset(7).await;
-        let (control, brokers) = (&cluster.control, &cluster.members[3..]);
-        let (old, address) = (&cluster.members[first], cluster.addresses[first]);
+        let control = &cluster.control;
+        let brokers = &cluster.members[3..];
+        let old = &cluster.members[first];
+        let address = cluster.addresses[first];
         let others: Vec<_> = brokers.iter().filter(|member| member.id != old.id).collect();
         for other in &others {
             control.crash(other.machine);
@@ -156,7 +161,9 @@ fn a_coordinator_below_the_minimum_isr_tells_no_offsets_without_a_controller() {
 #[test]
 fn a_broker_whose_node_id_was_taken_over_ends() {
     Cluster::with(async |cluster| {
-        let (control, old, double) = (&cluster.control, cluster.node(4), &cluster.double);
+        let control = &cluster.control;
+        let old = cluster.node(4);
+        let double = &cluster.double;
         cluster.set_isolated(old.id, true);
         cluster.until("its session ends", async |it| it.led().await.1.len() == 2).await;
         double.boot(control);
@@ -216,7 +223,8 @@ fn a_replica_that_takes_records_again_does_not_stay_lost() {
 #[test]
 fn nothing_is_left_of_a_replica_that_moved_while_its_broker_was_away() {
     Cluster::with(async |cluster| {
-        let (control, member) = (&cluster.control, &cluster.members[3]);
+        let control = &cluster.control;
+        let member = &cluster.members[3];
         let has_log = || cluster.paths(4).any(|path| path.starts_with("/data/t-0"));
         control.crash(member.machine);
         cluster.until("its session ends", async |it| it.led().await.1.len() == 2).await;
@@ -232,7 +240,9 @@ fn nothing_is_left_of_a_replica_that_moved_while_its_broker_was_away() {
 #[test]
 fn a_replaced_broker_does_not_take_its_node_id_back() {
     Cluster::with(async |cluster| {
-        let (control, old, double) = (&cluster.control, cluster.node(4), &cluster.double);
+        let control = &cluster.control;
+        let old = cluster.node(4);
+        let double = &cluster.double;
         let set_apart = |machine, is_apart: bool| {
             for other in cluster.members.iter().filter(|member| member.id != old.id) {
                 for (from, to) in [(machine, other.machine), (other.machine, machine)] {

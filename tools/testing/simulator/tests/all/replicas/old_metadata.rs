@@ -47,7 +47,8 @@ fn a_planned_move_loses_no_record() {
         let mut acknowledged = cluster.read("t").await.len();
         cluster.stop_metadata(4).await;
         cluster.until("the move begins", async |it| it.assign(&[5, 6]).await).await;
-        let (address, began) = (cluster.broker(4).unwrap().1, now());
+        let address = cluster.broker(4).unwrap().1;
+        let began = now();
         while cluster.produce_with(address, 10, 1).await == Some(ErrorCode::None) {
             acknowledged += 1;
             assert!(now().since(began) < Duration::from_secs(20), "it never stops to lead");
@@ -69,7 +70,8 @@ fn a_planned_move_from_the_active_controller_loses_no_record() {
         cluster.stop_metadata(active).await;
         let is_replaced = async |it: &Cluster| it.controller().await.is_some_and(|id| id != active);
         cluster.until("another controller is active", is_replaced).await;
-        let (address, successor) = (cluster.broker(active).unwrap().1, active % 6 + 1);
+        let address = cluster.broker(active).unwrap().1;
+        let successor = active % 6 + 1;
         cluster.until("the move begins", async |it| it.assign(&[successor]).await).await;
         cluster.until("it has moved", async |it| it.led().await.0 == successor).await;
         assert_ne!(cluster.produce_with(address, 10, 1).await, Some(ErrorCode::None));
@@ -125,7 +127,8 @@ fn a_follower_shuts_down_and_its_partition_goes_on() {
         cluster.place("u", &[5, 6]).await;
         cluster.stop_metadata(4).await;
         sleep(Duration::from_secs(4)).await;
-        let (machine, began) = (cluster.node(5).machine, now());
+        let machine = cluster.node(5).machine;
+        let began = now();
         cluster.control.terminate(machine);
         cluster.control.ended(machine).await;
         assert!(now().since(began) < Duration::from_secs(10), "{:?}", now().since(began));
@@ -192,7 +195,8 @@ fn a_voter_catches_up_with_its_own_image_once_its_disk_works() {
     let snapshots = "metadata.log.max.snapshot.interval.ms=3000\nmetadata.max.retention.bytes=1\n";
     Cluster::combined(&[TIMEOUTS, snapshots], async |cluster| {
         let id = if cluster.controller().await == Some(4) { 5 } else { 4 };
-        let (control, machine) = (&cluster.control, cluster.node(id).machine);
+        let control = &cluster.control;
+        let machine = cluster.node(id).machine;
         let stuck_for = Duration::from_secs(12);
         control
             .set_disk_faults(machine, DiskFaults { stuck: 1.0, stuck_for, ..Default::default() });

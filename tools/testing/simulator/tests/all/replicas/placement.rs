@@ -82,7 +82,8 @@ fn a_light_load_costs_on_sixteen_shards_what_it_costs_on_one() {
             cluster.trickle(&link, 10, Duration::from_millis(500)).await;
             let commits = || cluster.sum(|probe| probe.commits().unwrap().groups);
             let messages = || cluster.sum(|probe| probe.work().messages);
-            let (before, mut fewest) = (commits(), u64::MAX);
+            let before = commits();
+            let mut fewest = u64::MAX;
             for _ in 0..REQUESTS {
                 let before = messages();
                 cluster.trickle(&link, 1, Duration::from_millis(20)).await;
@@ -131,9 +132,11 @@ fn shards_after_a_burst(shards: usize, partitions: i32) -> u64 {
 fn clients_get_no_error_no_other_order_and_no_long_pause() {
     const REQUESTS: i64 = 250;
     play((3, "random"), 3, async |cluster| {
-        let (link, waits, read) =
-            (cluster.link(), Rc::new(RefCell::new(Vec::new())), Rc::new(Cell::new(0)));
-        let (consumer, position) = (cluster.link(), Rc::clone(&read));
+        let link = cluster.link();
+        let waits = Rc::new(RefCell::new(Vec::new()));
+        let read = Rc::new(Cell::new(0));
+        let consumer = cluster.link();
+        let position = Rc::clone(&read);
         spawn(async move {
             while position.get() <= REQUESTS {
                 position.set(fetch(&consumer, 0, position.get()).await);
@@ -141,7 +144,9 @@ fn clients_get_no_error_no_other_order_and_no_long_pause() {
         });
         cluster.produce(&link, b"first").await;
         for number in 1..=REQUESTS {
-            let (cluster, link, waits) = (Rc::clone(&cluster), link.clone(), Rc::clone(&waits));
+            let cluster = Rc::clone(&cluster);
+            let link = link.clone();
+            let waits = Rc::clone(&waits);
             spawn(async move {
                 let began = now();
                 assert_eq!(cluster.produce(&link, b"value").await, number);
@@ -150,10 +155,12 @@ fn clients_get_no_error_no_other_order_and_no_long_pause() {
             sleep(Duration::from_millis(if number % 5 == 0 { 20 } else { 1 })).await;
         }
         sleep(Duration::from_secs(1)).await;
-        let (mut waits, moves) = (waits.take(), cluster.sum(Probe::moves));
+        let mut waits = waits.take();
+        let moves = cluster.sum(Probe::moves);
         assert_eq!((waits.len() as i64, read.get()), (REQUESTS, REQUESTS + 1));
         waits.sort_unstable();
-        let (median, longest) = (waits[waits.len() / 2], waits[waits.len() - 1]);
+        let median = waits[waits.len() / 2];
+        let longest = waits[waits.len() - 1];
         println!("{moves} moves; acknowledgements took {median:?}, and at most {longest:?}");
         assert!(moves >= 20 && longest < Duration::from_millis(100));
         assert_eq!(cluster.isrs(TOPIC), [(3, false); 3]);

@@ -36,13 +36,15 @@ impl Probed {
         (shards, mib): (&[usize], u64),
         story: impl AsyncFnOnce(Rc<Self>) -> T + 'static,
     ) -> T {
-        let (world, counts) = (World::new(seed), RefCell::new(shards.iter()));
+        let world = World::new(seed);
+        let counts = RefCell::new(shards.iter());
         let mut members = members_with(&world, 1, false, properties, || {
             *counts.borrow_mut().next().unwrap_or(&1)
         });
         members.truncate(shards.len());
-        let (control, leader, machine) =
-            (world.control(), members[1].address(&world), members[1].machine);
+        let control = world.control();
+        let leader = members[1].address(&world);
+        let machine = members[1].machine;
         let cluster = Rc::new(Self { control, members, leader, machine, probes: Rc::default() });
         let has_two_disks = properties.contains("/second");
         world.run(async move {
@@ -51,7 +53,8 @@ impl Probed {
                     member.format_others(&cluster.control, &["/second"]).await;
                 }
                 member.format(&cluster.control).await;
-                let (probes, is_broker) = (Rc::clone(&cluster.probes), member.is_broker());
+                let probes = Rc::clone(&cluster.probes);
+                let is_broker = member.is_broker();
                 let started = move |probe| probes.borrow_mut().extend(is_broker.then_some(probe));
                 member.boot_probed(&cluster.control, mib << 20, Rc::new(started));
             }
@@ -65,8 +68,8 @@ impl Probed {
     }
 
     pub async fn create(&self, name: &str, partitions: i32, brokers: &[i32]) -> Client {
-        let (request, mut client) =
-            (create_on_request(name, partitions, brokers, &[]), self.connect().await);
+        let request = create_on_request(name, partitions, brokers, &[]);
+        let mut client = self.connect().await;
         assert_eq!(client.ask(5, &request).await.unwrap().topics[0].error_code, 0);
         client
     }

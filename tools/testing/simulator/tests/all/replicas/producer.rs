@@ -115,7 +115,8 @@ impl Producer {
     pub async fn end(&mut self, cluster: &Cluster, is_commit: bool) {
         let request = self.transactor().end(is_commit);
         let ended = cluster.have_done(5, &request, |it| it.error_code).await;
-        (self.id, self.epoch) = (ended.producer_id, ended.producer_epoch);
+        self.id = ended.producer_id;
+        self.epoch = ended.producer_epoch;
     }
 
     /// The marker with which a coordinator of this epoch ends its transaction.

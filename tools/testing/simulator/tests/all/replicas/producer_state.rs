@@ -50,7 +50,8 @@ async fn overtake(cluster: &Cluster, protocol: Protocol) {
     cluster.place(TRANSACTION_STATE, &[4, 6]).await;
     cluster.place("t", &[5, 6]).await;
     producer.begin(cluster).await;
-    let (coordinator, leader) = (cluster.members[3].machine, cluster.members[4].machine);
+    let coordinator = cluster.members[3].machine;
+    let leader = cluster.members[4].machine;
     cluster.control.cut(leader, coordinator);
     assert_eq!(producer.write_to(cluster, 5, 0).await, Err(ErrorCode::NotEnoughReplicas));
     cluster.control.reset_connections(leader, coordinator);

@@ -98,7 +98,8 @@ fn rest_and_writes(
     play(seed, shards, async move |cluster| {
         let mut client = cluster.create(TOPIC, partitions, brokers).await;
         sleep(LONG).await;
-        let (mut consumer, read) = (cluster.consumer(partitions).await, Rc::new(RefCell::new(0)));
+        let mut consumer = cluster.consumer(partitions).await;
+        let read = Rc::new(RefCell::new(0));
         let counted = Rc::clone(&read);
         spawn(async move {
             loop {
@@ -130,7 +131,8 @@ fn work_follows_the_writes_and_not_the_partitions() {
         rest_and_writes(1, 2, &[2, 3, 4], partitions)
             .map(|all| all.iter().map(|it| it.visits).sum::<u64>())
     };
-    let (few, many) = (visits(40), visits(1_240));
+    let few = visits(40);
+    let many = visits(1_240);
     println!("visits at rest and for the writes: {few:?} and {many:?}");
     // One visit of each partition would add 1,200, and there are ten rounds of fetches.
     assert!(many[0] < few[0] + 1_200 / 4, "at rest: {few:?} and {many:?}");
@@ -174,7 +176,8 @@ fn a_follower_that_has_stopped_leaves_the_isr_at_the_next_write() {
     play(1, 1, async |cluster| {
         let mut client = cluster.create(TOPIC, 40, &[2, 3, 4]).await;
         sleep(LONG).await;
-        let (leader, follower) = (cluster.members[1].machine, cluster.members[3].machine);
+        let leader = cluster.members[1].machine;
+        let follower = cluster.members[3].machine;
         cluster.control.cut(follower, leader);
         sleep(Duration::from_secs(2)).await;
         let began = now();

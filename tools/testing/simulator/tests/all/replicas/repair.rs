@@ -64,7 +64,8 @@ fn damage_at_different_offsets_of_all_replicas_costs_nothing() {
         }
         sleep(Duration::from_secs(2)).await;
         for broker in BROKERS {
-            let (mut offsets, mut errors) = (Vec::new(), 0);
+            let mut offsets = Vec::new();
+            let mut errors = 0;
             while offsets.len() < 9 {
                 let request = fetch_request("t", 0, offsets.len() as i64);
                 let answer = cluster

@@ -83,7 +83,8 @@ impl Session {
 
     /// Fetches until it has the record at `last`. Returns the offsets of all records that it got.
     pub async fn fetch_through(&mut self, last: i64) -> Vec<i64> {
-        let (mut offsets, end) = (Vec::new(), now().after(Duration::from_secs(20)));
+        let mut offsets = Vec::new();
+        let end = now().after(Duration::from_secs(20));
         while !offsets.contains(&last) {
             assert!(now() < end, "only {offsets:?} are delivered");
             offsets.extend(self.fetch().await);

@@ -85,7 +85,8 @@ async fn begin_fetch(address: SocketAddr, partition: i32) -> Connection {
 /// Reads that batch at so many bytes a second.
 async fn consume_slowly(address: SocketAddr, partition: i32, batch: Bytes, rate: usize) {
     let connection = begin_fetch(address, partition).await;
-    let (length, mut frame) = (receive_length(&connection).await, Vec::new());
+    let length = receive_length(&connection).await;
+    let mut frame = Vec::new();
     while frame.len() < length {
         sleep(SECOND).await;
         frame.extend_from_slice(&receive(&connection, rate.min(length - frame.len())).await);
@@ -119,13 +120,15 @@ impl Probed {
 #[test]
 fn seventy_slow_producers_and_seventy_slow_consumers_finish_and_delay_nobody() {
     with_leader(256, 1, async |cluster| {
-        let (batch, mut slow) = (batch(BATCH_BYTES), Crowd::default());
+        let batch = batch(BATCH_BYTES);
+        let mut slow = Crowd::default();
         cluster.fill(&batch).await;
         for _ in 0..70 {
             slow.add(produce_slowly(cluster.leader, batch.clone(), 1, SLOW_BYTES_PER_SECOND));
             slow.add(consume_slowly(cluster.leader, 0, batch.clone(), SLOW_BYTES_PER_SECOND));
         }
-        let (began, mut delays) = (now(), Vec::new());
+        let began = now();
+        let mut delays = Vec::new();
         while !slow.is_done() {
             assert!(now().since(began) < 45 * SECOND, "a link takes 39 s");
             sleep(2 * SECOND).await;
@@ -143,7 +146,8 @@ fn seventy_slow_producers_and_seventy_slow_consumers_finish_and_delay_nobody() {
 #[test]
 fn producers_that_trickle_on_purpose_do_not_delay_a_large_request() {
     with_leader(16, 1, async |cluster| {
-        let (batch, mut slow) = (batch(2_000_000), Crowd::default());
+        let batch = batch(2_000_000);
+        let mut slow = Crowd::default();
         for _ in 0..6 {
             slow.add(produce_slowly(cluster.leader, batch.clone(), batch.len() + 10, 1));
         }
@@ -160,7 +164,8 @@ fn producers_that_trickle_on_purpose_do_not_delay_a_large_request() {
 #[test]
 fn a_waiting_response_holds_a_position_in_the_log() {
     with_leader(32, 2, async |cluster| {
-        let (batch, mut slow) = (batch(BATCH_BYTES), Crowd::default());
+        let batch = batch(BATCH_BYTES);
+        let mut slow = Crowd::default();
         cluster.fill(&batch).await;
         cluster.control.hang(cluster.machine, "spill");
         for partition in [0, 0, 1, 1].repeat(4) {
@@ -176,7 +181,8 @@ fn a_waiting_response_holds_a_position_in_the_log() {
 #[test]
 fn a_waiting_response_outlasts_its_segment_and_lets_its_space_go() {
     with_leader(16, 1, async |cluster| {
-        let (batch, mut slow) = (batch(BATCH_BYTES), Crowd::default());
+        let batch = batch(BATCH_BYTES);
+        let mut slow = Crowd::default();
         cluster.fill(&batch).await;
         for _ in 0..4 {
             slow.add(consume_slowly(cluster.leader, 0, batch.clone(), 8_000));

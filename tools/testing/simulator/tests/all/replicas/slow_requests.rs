@@ -136,8 +136,8 @@ fn a_stopped_shard_is_named() {
     play(async |cluster| {
         const SHARD: &str = "shard 0, which was busy or stopped";
         let mut scene = Scene::new(cluster).await;
-        let (control, machine) =
-            (scene.cluster.control.clone(), scene.cluster.node(scene.leader).machine);
+        let control = scene.cluster.control.clone();
+        let machine = scene.cluster.node(scene.leader).machine;
         sleep(Duration::from_millis(10)).await;
         control.pause(machine, DELAY);
         scene.fetch(0, 1).await;

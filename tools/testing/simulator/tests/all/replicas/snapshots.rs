@@ -15,7 +15,8 @@ const EIGHT_DAYS_MS: i64 = 8 * 86_400_000;
 
 /// Cuts the first broker off from the controllers, until they have deleted the log that it lacks.
 async fn fall_behind(cluster: &Cluster) {
-    let (control, controllers) = (&cluster.control, &cluster.members[..3]);
+    let control = &cluster.control;
+    let controllers = &cluster.members[..3];
     cluster.set_cut(&[4], CONTROLLERS, true);
     for day_ms in [0, EIGHT_DAYS_MS] {
         for controller in controllers {
@@ -39,7 +40,8 @@ fn reconnect(cluster: &Cluster) {
 
 /// Returns when the broker has opened the arriving snapshot so many times.
 async fn reconnect_until_opened(cluster: &Cluster, times: usize) {
-    let (control, machine) = (&cluster.control, cluster.members[3].machine);
+    let control = &cluster.control;
+    let machine = cluster.members[3].machine;
     let (usual, _) = control.open_handles(machine);
     reconnect(cluster);
     let is_part = |path: PathBuf| path.to_string_lossy().ends_with(".checkpoint.part");
@@ -86,7 +88,8 @@ fn a_failed_read_of_a_snapshot_does_not_end_the_controller() {
 /// For 5 s, the broker can open no file. Before that, it has opened the arriving snapshot so many times.
 fn run_out_of_files(opened: usize, fault: &'static str) {
     Cluster::with_properties(&[SHORT_SESSIONS, SNAPSHOTS], async move |cluster| {
-        let (control, machine) = (&cluster.control, cluster.members[3].machine);
+        let control = &cluster.control;
+        let machine = cluster.members[3].machine;
         fall_behind(&cluster).await;
         if opened == 0 {
             reconnect(&cluster);

@@ -56,7 +56,8 @@ async fn undelete(cluster: &Cluster, brokers: &[i32]) -> Option<String> {
         let Deleted { broker_epoch, topics, .. } = Deleted::of(&response.ok()?)?;
         let topic =
             topics.into_iter().min_by_key(|it| it.deleted_ms).filter(|it| !it.is_closing)?;
-        (field.topic_id, field.deleted_ms) = (topic.topic_id, topic.deleted_ms);
+        field.topic_id = topic.topic_id;
+        field.deleted_ms = topic.deleted_ms;
         let logs =
             BrokerLogs { broker_id: *id, broker_epoch, logs: topic.logs, ..Default::default() };
         field.brokers.push(logs);
@@ -140,7 +141,8 @@ fn records_and_offsets_come_back_through_power_failures() {
 #[test]
 fn a_replica_that_lacks_records_only_follows() {
     Cluster::with(async |cluster| {
-        let (control, [behind, away]) = (&cluster.control, [3, 4].map(|at| &cluster.members[at]));
+        let control = &cluster.control;
+        let [behind, away] = [3, 4].map(|at| &cluster.members[at]);
         prepare(&cluster).await;
         control.crash(behind.machine);
         cluster.until("its session ends", async |it| it.led().await.1.len() == 2).await;
@@ -204,7 +206,8 @@ fn the_files_go_when_the_time_is_over() {
 #[test]
 fn a_disk_that_fills_up_ends_the_time_on_all_brokers() {
     Cluster::with(async |cluster| {
-        let (control, machine) = (&cluster.control, cluster.members[3].machine);
+        let control = &cluster.control;
+        let machine = cluster.members[3].machine;
         prepare(&cluster).await;
         delete(&cluster).await;
         sleep(Duration::from_secs(2)).await;

@@ -151,7 +151,8 @@ pub async fn delete_below(cluster: &Cluster, topic: &str, leader: NodeId, offset
 
 /// Asks any active broker.
 pub async fn ask<R: Request>(cluster: &Cluster, version: i16, request: &R) {
-    let ((image, _), mut brokers) = (cluster.witness().image(), cluster.brokers());
+    let (image, _) = cluster.witness().image();
+    let mut brokers = cluster.brokers();
     brokers.retain(|node| image.is_active(*node));
     if !brokers.is_empty() {
         ask_broker(cluster, one_of(&brokers), version, request).await;

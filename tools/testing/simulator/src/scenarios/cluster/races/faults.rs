@@ -136,7 +136,8 @@ impl Faults {
 
     /// Ends the process of a node. A shutdown only begins.
     pub fn end(&mut self, node: NodeId, end: End) {
-        let (cluster, machine) = (&self.cluster, self.machine(node));
+        let cluster = &self.cluster;
+        let machine = self.machine(node);
         if end == End::Shutdown {
             self.stopping.insert(node);
             return cluster.control.terminate(machine);
@@ -155,7 +156,8 @@ impl Faults {
 
     /// Starts a node whose process has ended. One that still shuts down after a while is killed.
     pub async fn start(&mut self, node: NodeId) {
-        let (cluster, machine) = (Rc::clone(&self.cluster), self.machine(node));
+        let cluster = Rc::clone(&self.cluster);
+        let machine = self.machine(node);
         let has_ended = || !cluster.control.is_running(machine);
         if self.stopping.contains(&node) && !until(500, has_ended).await {
             self.end(node, End::Kill);

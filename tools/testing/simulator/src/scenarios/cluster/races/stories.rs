@@ -77,7 +77,8 @@ impl Story<'_> {
     async fn late_expansion(&mut self) -> Option<()> {
         self.begins("a late expansion of the ISR");
         let follower = self.drop_follower().await?;
-        let (leader, way) = (self.leader()?, one_of(&[Way::Sent, Way::Received]));
+        let leader = self.leader()?;
+        let way = one_of(&[Way::Sent, Way::Received]);
         pause(20).await;
         self.faults.delay(leader, Traffic::IsrChanges, way);
         if way == Way::Received {
@@ -108,7 +109,8 @@ impl Story<'_> {
     /// A follower falls behind, and the leader's AlterPartition is late.
     async fn late_shrink(&mut self) -> Option<()> {
         self.begins("a late shrink of the ISR");
-        let (leader, follower) = (self.leader()?, self.follower()?);
+        let leader = self.leader()?;
+        let follower = self.follower()?;
         self.faults.delay(leader, Traffic::IsrChanges, Way::Sent);
         self.faults.delay(follower, Traffic::Replication, one_of(&[Way::Sent, Way::Received]));
         sleep(Duration::from_millis(SHRINKS_WITHIN_MS)).await;
@@ -178,7 +180,8 @@ impl Story<'_> {
         if !one_in(3) {
             self.drop_follower().await;
         }
-        let (mut ended, is_at_once) = (self.told()?.isr.to_vec(), one_in(2));
+        let mut ended = self.told()?.isr.to_vec();
+        let is_at_once = one_in(2);
         for &node in &ended {
             self.faults.end(node, one_of(&End::ALL));
             if !is_at_once {
@@ -203,7 +206,8 @@ impl Story<'_> {
         self.begins("a second process");
         let Cluster { control, doubles, .. } = self.cluster;
         let double = &doubles[random_u64() as usize % doubles.len()];
-        let (node, witness) = (NodeId(double.id), self.cluster.witness());
+        let node = NodeId(double.id);
+        let witness = self.cluster.witness();
         if one_in(2) {
             let epoch = || witness.image().0.brokers.get(&node).map(|it| it.broker_epoch);
             let before = epoch();
@@ -226,8 +230,8 @@ impl Story<'_> {
     /// A broker that sends heartbeats loses its connections to the other brokers. It may be the active controller's own.
     async fn lost_neighbours(&mut self) -> Option<()> {
         self.begins("lost neighbours");
-        let (brokers, controller) =
-            (self.cluster.brokers(), self.cluster.witness().quorum_leader()?);
+        let brokers = self.cluster.brokers();
+        let controller = self.cluster.witness().quorum_leader()?;
         let node = if brokers.contains(&controller) { controller } else { one_of(&brokers) };
         for _ in 0..3 {
             self.faults.reset(node, &brokers);
@@ -241,7 +245,8 @@ impl Story<'_> {
         self.begins("any faults");
         let nodes: Vec<_> = self.cluster.members.iter().map(|member| NodeId(member.id)).collect();
         for _ in 0..2 + random_u64() % 4 {
-            let (controller, any) = (self.cluster.witness().quorum_leader()?, one_of(&nodes));
+            let controller = self.cluster.witness().quorum_leader()?;
+            let any = one_of(&nodes);
             let node = one_of(&[controller, self.leader().unwrap_or(any), any]);
             match random_u64() % 7 {
                 0 => self.faults.end(node, one_of(&End::ALL)),

@@ -30,7 +30,8 @@ pub fn start(cluster: &Rc<Cluster>, machine: MachineId, topic: &'static str) {
 
 /// Writes to one broker, whenever that takes itself for the leader.
 async fn write_to(cluster: Rc<Cluster>, topic: &str, broker: NodeId) {
-    let (address, mut client) = (cluster.member(broker).address(&cluster.control), None);
+    let address = cluster.member(broker).address(&cluster.control);
+    let mut client = None;
     while cluster.is_running.get() {
         let leads = |id: &PartitionId| {
             cluster.witness().replica(*id, broker).is_some_and(|it| it.leads_in.is_some())
@@ -51,7 +52,8 @@ async fn write_to(cluster: Rc<Cluster>, topic: &str, broker: NodeId) {
 
 /// Sends one batch. `None` if there is no response.
 async fn produce(cluster: &Cluster, client: &mut Client, id: PartitionId) -> Option<()> {
-    let (count, acks) = (1 + random_u64() % 2, if one_in(2) { -1 } else { 1 });
+    let count = 1 + random_u64() % 2;
+    let acks = if one_in(2) { -1 } else { 1 };
     let mut batch = BatchBuilder::new(Offset::ZERO);
     for _ in 0..count {
         batch.push(wall_clock(), None, Some(&random_u64().to_be_bytes()), &[]);

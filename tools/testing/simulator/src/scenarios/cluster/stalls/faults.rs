@@ -81,8 +81,10 @@ impl Fault {
 
     /// Begins and ends the fault. Returns the longest gap that it allows, unless producers must wait for its end.
     pub(super) async fn play(self, cluster: &Cluster) -> Option<Duration> {
-        let (control, (_, told)) = (&cluster.control, cluster.partition());
-        let (leader, controller) = (told.leader, cluster.witness().quorum_leader());
+        let control = &cluster.control;
+        let (_, told) = cluster.partition();
+        let leader = told.leader;
+        let controller = cluster.witness().quorum_leader();
         let followers = some(told.replicas.iter().copied().filter(|it| *it != leader).collect(), 2);
         let all: Vec<_> = cluster.members.iter().map(|it| NodeId(it.id)).collect();
         let rooms = some(ROOMS.map(|room| room.map(NodeId)).to_vec(), 2);
@@ -188,8 +190,8 @@ pub fn slow_down(control: &Control, machine: MachineId, length: Duration) {
 }
 
 fn silence(cluster: &Cluster, follower: NodeId, leader: NodeId, length: Duration) {
-    let (control, [one, other]) =
-        (&cluster.control, [follower, leader].map(|it| cluster.member(it).machine));
+    let control = &cluster.control;
+    let [one, other] = [follower, leader].map(|it| cluster.member(it).machine);
     // A leader that is cut off from the active controller can change no ISR.
     let way =
         if cluster.witness().quorum_leader() == Some(follower) { 0 } else { control.random() % 4 };

@@ -42,7 +42,8 @@ impl Scene {
 
     /// Whether a replica gets no records from any leader. It still answers, and so stays in the ISR.
     fn set_lagging(&self, replica: usize, lags: bool) {
-        let (control, to) = (&self.cluster.control, self.machine(replica));
+        let control = &self.cluster.control;
+        let to = self.machine(replica);
         for from in (0..3).filter(|it| *it != replica).map(|it| self.machine(it)) {
             if lags {
                 control.delay(from, to, FETCHERS);
@@ -140,7 +141,8 @@ pub fn shut_down_before_lagging_followers(world: &World) {
 /// The leader is paused for longer than its session, and finds produces in its sockets. Its metadata comes a moment later.
 pub fn pause_leader(world: &World) {
     play(world, async |scene| {
-        let (control, controller) = (&scene.cluster.control, scene.controller());
+        let control = &scene.cluster.control;
+        let controller = scene.controller();
         while !scene.writers.iter().all(|it| it.rests()) {
             sleep(LOOK).await;
         }

@@ -128,7 +128,8 @@ pub fn play(world: &World) -> Stats {
     let control = world.control();
     let draw = |bound: usize| control.random() as usize % bound;
     let fault = Fault::ALL[draw(Fault::ALL.len())];
-    let (has_rooms, min_isr) = (fault.has_rooms(), fault.min_isr().unwrap_or(1 + draw(2)));
+    let has_rooms = fault.has_rooms();
+    let min_isr = fault.min_isr().unwrap_or(1 + draw(2));
     let combined = !has_rooms && fault != Fault::LeaderDiskAndLinks && draw(2) == 0;
     let controllers = if combined || has_rooms { 3 } else { 1 };
     let layout = Layout { controllers, combined, dynamic: false, has_spares: has_rooms };
@@ -142,7 +143,8 @@ pub fn play(world: &World) -> Stats {
     world.run(async move {
         let control = &cluster.control;
         control.set_time_limit(control.now().after(FINISHES_WITHIN));
-        let (writers, without_acks) = (cluster.start().await, Writer::new(0, &[]));
+        let writers = cluster.start().await;
+        let without_acks = Writer::new(0, &[]);
         if fault == Fault::LeaderDiskAndAcks0 {
             let leader = cluster.member(cluster.partition().1.leader);
             control.spawn_on(

@@ -101,7 +101,8 @@ impl Writer {
     pub fn check(&self, log: &[Bytes]) -> Stats {
         let acknowledged = self.acknowledged.borrow();
         for (offset, batch) in acknowledged.iter() {
-            let (acks, found) = (self.acks, offset_in(log, batch));
+            let acks = self.acks;
+            let found = offset_in(log, batch);
             assert!(acks != 0 || found.is_some(), "a record with acks=0 is lost");
             assert!(
                 acks == 0 || found == Some(*offset),

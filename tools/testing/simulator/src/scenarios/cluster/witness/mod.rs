@@ -80,7 +80,8 @@ impl Witness {
         probe: Rc<Probe>,
         on_image: impl Fn(&Arc<Image>, Offset, Option<&Delta>) + 'static,
     ) {
-        let (witness, last) = (Rc::clone(self), RefCell::new(None));
+        let witness = Rc::clone(self);
+        let last = RefCell::new(None);
         probe.watch_images(move |image, offset, delta| {
             on_image(image, offset, delta);
             let before = last.replace(Some(Arc::clone(image)));
@@ -88,7 +89,8 @@ impl Witness {
                 witness.0.borrow_mut().published(image, offset, before.as_deref().zip(delta));
             }
         });
-        let (witness, before) = (Rc::clone(self), RefCell::default());
+        let witness = Rc::clone(self);
+        let before = RefCell::default();
         self.0.borrow_mut().sessions.started(node, &probe);
         control.after_each_step(move || {
             if witness.is_watching() {
@@ -142,7 +144,8 @@ impl Witness {
 
     /// `flowstone metadata inspect` has read the logs of a stopped node.
     pub fn note_inspection(&self, state: &NodeState) {
-        let (seen, node) = (&mut *self.0.borrow_mut(), NodeId(state.config.node_id));
+        let seen = &mut *self.0.borrow_mut();
+        let node = NodeId(state.config.node_id);
         for log in state.replicas.iter().filter(|log| !log.is_future) {
             let id = PartitionId { topic: log.topic_id, index: log.index };
             if let Some(partition) = seen.partitions.get_mut(&id) {
@@ -195,7 +198,8 @@ impl Seen {
         }
         let epoch = probe.leads_quorum_in();
         if epoch != before.quorum_epoch {
-            (before.quorum_epoch, before.controller) = (epoch, None);
+            before.quorum_epoch = epoch;
+            before.controller = None;
             if let Some(epoch) = epoch {
                 let first = *self.quorum_leaders.entry(epoch).or_insert(node);
                 assert!(first == node, "nodes {first} and {node} lead the quorum in epoch {epoch}");
@@ -259,7 +263,8 @@ impl Seen {
             }
         }
         for (topic, index) in delta.partitions {
-            let (id, topic) = (PartitionId { topic, index }, image.topics.with_id(topic));
+            let id = PartitionId { topic, index };
+            let topic = image.topics.with_id(topic);
             let topic = topic.expect("a changed partition has a topic");
             let partition = self.partitions.entry(id).or_default();
             let durability = image.config(&ConfigResource::topic(&topic.name), DURABILITY);

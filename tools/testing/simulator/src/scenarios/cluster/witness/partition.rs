@@ -194,7 +194,8 @@ impl Partition {
         replica: &Replica,
         probed: &ProbedReplica<'_>,
     ) {
-        let (epoch, state) = (probed.epoch_of(offset), &replica.state);
+        let epoch = probed.epoch_of(offset);
+        let state = &replica.state;
         // A crash can undo a new log start offset after the epochs before it were dropped.
         if epoch == LeaderEpoch::NONE && offset < replica.highest_start {
             return;

@@ -49,7 +49,8 @@ impl Sessions {
 
     /// Checks what an active controller has decided in one step.
     pub fn step(&mut self, controller: &ProbedController<'_>, before: &mut Option<Leadership>) {
-        let (decided, timed_out_brokers) = (controller.decided(), controller.timed_out_brokers);
+        let decided = controller.decided();
+        let timed_out_brokers = controller.timed_out_brokers;
         let before = before.get_or_insert_with(|| Leadership {
             decided: decided.clone(),
             heard: Vec::new(),

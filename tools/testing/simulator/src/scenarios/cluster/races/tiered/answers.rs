@@ -34,7 +34,8 @@ impl Expected {
 
     /// Returns the offset after the records.
     pub fn check_fetch(&self, offset: Offset, bytes_max: usize, answer: &PartitionData) -> Offset {
-        let (states, error) = (&self.states, code(answer.error_code));
+        let states = &self.states;
+        let error = code(answer.error_code);
         if error == ErrorCode::OffsetOutOfRange {
             assert!(
                 offset < self.leader_start || self.was(|it| !(it.start..=it.end).contains(&offset)),
@@ -48,9 +49,11 @@ impl Expected {
         } else {
             assert!(error.is_retriable(), "a fetch gets {error:?}");
         }
-        let (all, mut next) = (answer.records.as_deref().unwrap_or_default(), offset);
-        let (mut rest, mut listed, mut aborted) =
-            (all, answer.aborted_transactions.clone().unwrap_or_default(), BTreeSet::new());
+        let all = answer.records.as_deref().unwrap_or_default();
+        let mut next = offset;
+        let mut rest = all;
+        let mut listed = answer.aborted_transactions.clone().unwrap_or_default();
+        let mut aborted = BTreeSet::new();
         for batch in from(&self.log, offset) {
             // The last batch may be cut off.
             if rest.len() < batch.bytes.len() && batch.bytes.starts_with(rest) {
@@ -84,7 +87,8 @@ impl Expected {
                     answer.aborted_transactions
                 );
             }
-            (rest, next) = (after, batch.end);
+            rest = after;
+            next = batch.end;
         }
         assert!(
             rest.is_empty(),

@@ -36,7 +36,8 @@ pub fn leader_lacks_a_transaction(world: &World) -> Stats {
 /// A follower keeps fewer segments than its leader. It stays in sync, gets no metadata while tiered storage is off, and then leads.
 pub fn follower_misses_a_disablement(world: &World) -> Stats {
     play(world, async |run, mut clients, [leader, follower, _]| {
-        let (cluster, mut faults) = (&run.cluster, Faults::new(Rc::clone(&run.cluster)));
+        let cluster = &run.cluster;
+        let mut faults = Faults::new(Rc::clone(&run.cluster));
         admin::configure_broker(cluster, follower, "log.local.retention.ms", "200").await;
         for _ in 0..3 {
             reach("no write succeeds", async || clients.write_one(SAFE, false).await).await;

@@ -53,7 +53,8 @@ impl Clients {
         for (name, batches) in [("short", 2), ("long", 4)] {
             let init = init_request(Some(name), 900_000);
             let told = brokers.ask((2, 0), &init, |it| it.error_code).await.expect("it gets an id");
-            let (id, epoch) = (ProducerId(told.producer_id.0), told.producer_epoch);
+            let id = ProducerId(told.producer_id.0);
+            let epoch = told.producer_epoch;
             let add = Transactor(name, id.0, epoch).add(&TOPICS, 0);
             brokers.ask((3, 0), &add, add_error).await.expect("the topics exist");
             producers.push(Producer { name, id, epoch, batches });
@@ -221,13 +222,14 @@ impl Clients {
                 .with_min_bytes(1)
                 .with_max_wait_ms(WAIT_MS);
             let wanted = &mut request.topics[0].partitions[0];
-            (wanted.current_leader_epoch, wanted.partition_max_bytes) = (epoch.0, bytes_max as i32);
+            wanted.current_leader_epoch = epoch.0;
+            wanted.partition_max_bytes = bytes_max as i32;
             request
         };
         let (response, expected) = self.ask(topic, node, request).await?;
         let answer = &response.responses[0].partitions[0];
-        let (next, error) =
-            (expected.check_fetch(offset, bytes_max, answer), code(answer.error_code));
+        let next = expected.check_fetch(offset, bytes_max, answer);
+        let error = code(answer.error_code);
         let tier = if offset < expected.states[0].local_start { "remote" } else { "local" };
         self.run.cluster.control.note(format_args!(
             "node {node} serves {topic} from {offset} to {next}: {tier}, {error:?}"
@@ -261,7 +263,9 @@ impl Clients {
         request: impl FnOnce(LeaderEpoch, i8) -> R,
     ) -> Option<(R::Response, Expected)> {
         let (_, leader) = self.run.leader(topic)?;
-        let (id, epoch, reads_committed) = (leader.id, leader.leads_in?, !one_in(3));
+        let id = leader.id;
+        let epoch = leader.leads_in?;
+        let reads_committed = !one_in(3);
         let first = self.run.twins.borrow().of[&id].states.get(&node)?.len() - 1;
         let response = self.send(node, 11, &request(epoch, reads_committed.into())).await?;
         // Otherwise, the answer may be of a new topic with this name.

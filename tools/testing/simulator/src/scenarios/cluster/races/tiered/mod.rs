@@ -61,8 +61,9 @@ struct Run {
 
 /// Plays it.
 pub fn play(world: &World) -> Stats {
-    let (control, server, desk) =
-        (world.control(), world.machine("store"), world.machine("clients"));
+    let control = world.control();
+    let server = world.machine("store");
+    let desk = world.machine("clients");
     let coin = || control.random().is_multiple_of(2);
     let retention = [Retention::None, Retention::Bytes(8_000), Retention::Ms(5_000)]
         [control.random() as usize % 3];
@@ -84,7 +85,8 @@ pub fn play(world: &World) -> Stats {
             control.spawn_on(desk, clients.another().keep_asking(topic));
         }
         control.spawn_on(desk, Rc::clone(&run).administer());
-        let (mut faults, rarity) = (Faults::new(Rc::clone(cluster)), one_of(&[1, 2, 5]));
+        let mut faults = Faults::new(Rc::clone(cluster));
+        let rarity = one_of(&[1, 2, 5]);
         for _ in 0..ROUNDS {
             run.store.set(one_of(&[Health::Good, Health::Good, Health::Flaky]));
             pause(1_500).await;
@@ -182,7 +184,8 @@ impl Run {
     /// Changes the topics, until the faults have ended.
     async fn administer(self: Rc<Self>) {
         // A run has few kinds of changes, so that they meet each other, and no deletion hides a hole.
-        let (cluster, kinds) = (&self.cluster, [(); 3].map(|()| random_u64() % 9));
+        let cluster = &self.cluster;
+        let kinds = [(); 3].map(|()| random_u64() % 9);
         loop {
             pause(one_of(&[300, 2_500])).await;
             if !cluster.is_running.get() {

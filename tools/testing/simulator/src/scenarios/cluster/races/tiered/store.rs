@@ -42,7 +42,8 @@ pub struct Store {
 
 impl Store {
     pub fn new(cluster: &Rc<Cluster>, twins: &Rc<RefCell<Twins>>) -> Rc<Self> {
-        let (cluster, twins) = (Rc::clone(cluster), Rc::clone(twins));
+        let cluster = Rc::clone(cluster);
+        let twins = Rc::clone(twins);
         let store = Rc::new(Self {
             bucket: Bucket::new(),
             cluster,
@@ -136,7 +137,9 @@ impl Store {
 
     /// Checks that the store has what a replica lacks.
     pub fn check_copies(&self, node: NodeId, state: ReplicaState, log: &Log) {
-        let (twins, topic, uploads) = (self.twins.borrow(), &**log.topic(), self.uploads.borrow());
+        let twins = self.twins.borrow();
+        let topic = &**log.topic();
+        let uploads = self.uploads.borrow();
         let mut at = twins.of[&state.id].highest_start;
         while at < state.local_start {
             let mut copies =

@@ -60,7 +60,8 @@ impl Batch {
         let all = records_of(&bytes);
         let is =
             |kind| header.attributes.is_control() && ControlType::of(&all[0]) == Ok(Some(kind));
-        let (is_abort, is_promotion) = (is(ControlType::Abort), is(ControlType::Promotion));
+        let is_abort = is(ControlType::Abort);
+        let is_promotion = is(ControlType::Promotion);
         let records = all.iter().map(|it| (it.offset, it.timestamp)).collect();
         Self {
             end: header.last_offset().plus(1),
@@ -130,7 +131,8 @@ impl Twins {
         state: ReplicaState,
         log: &Log,
     ) -> Option<ReplicaState> {
-        let (twin, topic) = (self.of.entry(state.id).or_default(), &**log.topic());
+        let twin = self.of.entry(state.id).or_default();
+        let topic = &**log.topic();
         if let Some(epoch) = state.leads_in {
             twin.follow(epoch, state, log);
         }
@@ -209,7 +211,9 @@ impl Twin {
 
     /// The batches that lead to the end of a replica.
     fn history(&self, state: ReplicaState, log: &Log) -> Vec<Rc<Batch>> {
-        let (mut history, mut end, mut epoch) = (Vec::new(), state.end, None);
+        let mut history = Vec::new();
+        let mut end = state.end;
+        let mut epoch = None;
         // If nobody knows the epoch of a deleted batch, it is most likely the latest one.
         let latest = |end: Offset| {
             self.batches.range(..(end.plus(1), LeaderEpoch::NONE)).next_back().map(|(key, _)| key.1)
@@ -219,7 +223,8 @@ impl Twin {
             .or_else(|| latest(end))
             .and_then(|it| self.batches.get(&(end, it)))
         {
-            (end, epoch) = (batch.header.base_offset, batch.previous);
+            end = batch.header.base_offset;
+            epoch = batch.previous;
             history.push(Rc::clone(batch));
         }
         assert!(
@@ -238,7 +243,8 @@ fn epoch_before(log: &Log, offset: Offset) -> Option<LeaderEpoch> {
 }
 
 fn check_new_leader(batches: &[Rc<Batch>], state: ReplicaState, log: &Log) {
-    let (producers, mut seen) = (log.producers(), BTreeSet::new());
+    let producers = log.producers();
+    let mut seen = BTreeSet::new();
     let mut is_forgotten = false;
     for batch in batches.iter().rev() {
         let header = &batch.header;
