@@ -12,7 +12,9 @@ use bytes::Bytes;
 use crate::counts::Counted;
 use crate::drive::Work;
 use crate::link::Dialer;
-use crate::requests::{Origin, TopicKey, batch_of, body, produce_to, produced, record, request};
+use crate::requests::{
+    BatchProducer, TopicKey, batch_of, body, produce_to, produced, record, request,
+};
 use crate::wire::{Reader, Writer};
 use crate::work::Target;
 
@@ -92,7 +94,7 @@ impl Work for Transactions {
             }),
             Step::Produce => {
                 let batch =
-                    batch_of(&self.record, 1, Origin::transactional(id, epoch), self.now_ms);
+                    batch_of(&self.record, 1, BatchProducer::transactional(id, epoch), self.now_ms);
                 produce_to(Some(name), 1, -1, TopicKey::Id(target.id), &[(target.partition, batch)])
             }
             Step::Commit => request(26, 5, 1, |out| {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crate::counts::Counted;
 use crate::drive::Work;
 use crate::requests::{
-    BatchShape, Origin, TopicId, batch_of, next_noise, produce, produced, record,
+    BatchProducer, BatchShape, TopicId, batch_of, next_noise, produce, produced, record,
 };
 use crate::wire::Writer;
 
@@ -43,7 +43,7 @@ impl Work for Keyed {
             self.sent += 1;
         }
         // The correlation id brings the number of records back.
-        let batch = || batch_of(&records, count, Origin::NONE, self.now_ms);
+        let batch = || batch_of(&records, count, BatchProducer::NONE, self.now_ms);
         (count > 0).then(|| produce(count, -1, self.topic, 0, &batch()))
     }
 

@@ -55,7 +55,7 @@ pub fn batch(shape: BatchShape, stamp: &str, now_ms: i64) -> Vec<u8> {
         value.resize_with(shape.value_bytes, || b' ' + (next_noise(&mut noise) >> 57) as u8 % 95);
         record(&mut records, at, None, &value);
     }
-    batch_of(&records, shape.records, Origin::NONE, now_ms)
+    batch_of(&records, shape.records, BatchProducer::NONE, now_ms)
 }
 
 /// The next number of a fixed sequence. Only its high bits look random.
@@ -77,14 +77,14 @@ pub fn record(records: &mut Writer, at: i32, key: Option<&[u8]>, value: &[u8]) {
 
 /// What a batch says about its producer.
 #[derive(Clone, Copy)]
-pub struct Origin {
+pub struct BatchProducer {
     attributes: i16,
     id: i64,
     epoch: i16,
     sequence: i32,
 }
 
-impl Origin {
+impl BatchProducer {
     pub const NONE: Self = Self::idempotent(-1, -1, -1);
 
     pub const fn idempotent(id: i64, epoch: i16, sequence: i32) -> Self {
@@ -98,8 +98,8 @@ impl Origin {
 }
 
 /// An uncompressed batch of `count` records.
-pub fn batch_of(records: &Writer, count: i32, origin: Origin, now_ms: i64) -> Vec<u8> {
-    let Origin { attributes, id, epoch, sequence } = origin;
+pub fn batch_of(records: &Writer, count: i32, origin: BatchProducer, now_ms: i64) -> Vec<u8> {
+    let BatchProducer { attributes, id, epoch, sequence } = origin;
     let mut out = Writer(Vec::with_capacity(BATCH_HEADER_BYTES + records.0.len()));
     out.i64(0).i32((BATCH_HEADER_BYTES - 12 + records.0.len()) as i32).i32(-1).i8(2).i32(0);
     out.i16(attributes).i32(count - 1).i64(now_ms).i64(now_ms);

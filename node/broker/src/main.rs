@@ -294,7 +294,7 @@ fn run(config: Config, dev: bool) -> anyhow::Result<()> {
 
 fn configure_io(config: &Config, unlocked: &Unlocked) {
     use flowstone_config::IoMode;
-    use flowstone_runtime::{DiskTraits, Io, set_disks, set_io};
+    use flowstone_runtime::{DiskBlocking, Io, set_disks, set_io};
     set_io(match config.settings.io {
         IoMode::Auto => Io::Auto,
         IoMode::Uring => Io::Uring,
@@ -304,12 +304,12 @@ fn configure_io(config: &Config, unlocked: &Unlocked) {
     let disk = |dir: &String| {
         // The disk of a directory that could not be locked may hang, so it is not examined.
         let is_locked = !unlocked.contains_key(Path::new(dir));
-        (PathBuf::from(dir), if is_locked { disk_traits(dir) } else { DiskTraits::default() })
+        (PathBuf::from(dir), if is_locked { disk_blocking(dir) } else { DiskBlocking::default() })
     };
     set_disks(dirs.filter(|dir| !dir.is_empty()).map(disk).collect());
 }
 
-fn disk_traits(dir: &str) -> flowstone_runtime::DiskTraits {
+fn disk_blocking(dir: &str) -> flowstone_runtime::DiskBlocking {
     use flowstone_host::{drive_queue, has_ext4_journal, mount};
     let root = Root(PathBuf::from("/"));
     let dir = std::path::absolute(dir).map_or_else(|_| dir.into(), |it| it.display().to_string());
@@ -319,7 +319,7 @@ fn disk_traits(dir: &str) -> flowstone_runtime::DiskTraits {
     let is_lazy = mount(&root, &dir).is_ok_and(|it| it.has("lazytime"));
     let queue = drive_queue(&root, &dir);
     let all_writes_block = first_writes_block && !is_lazy;
-    flowstone_runtime::DiskTraits { queue, first_writes_block, all_writes_block }
+    flowstone_runtime::DiskBlocking { queue, first_writes_block, all_writes_block }
 }
 
 /// Turns core dumps off, because they would contain secrets. The kernel ignores the size limit of 0

@@ -27,7 +27,7 @@ use crate::undelete::KeptLogs;
 use checkpoints::Checkpoints;
 use partitions::PartitionTable;
 
-pub(crate) use checkpoints::Stored;
+pub(crate) use checkpoints::CheckpointOffsets;
 pub(crate) use partitions::Claim;
 pub use partitions::{FoundPartition, is_cut_allowed};
 

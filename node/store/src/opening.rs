@@ -18,7 +18,7 @@ use flowstone_types::{Offset, PartitionId};
 
 use crate::cleaning::{Cleaning, Tombstones};
 use crate::config::{LogSpec, Whereabouts};
-use crate::dir::{Claim, LogDir, Stored};
+use crate::dir::{CheckpointOffsets, Claim, LogDir};
 use crate::error::{Action, StorageError};
 use crate::home::{self, Owner};
 use crate::load;
@@ -133,10 +133,11 @@ impl Store {
                 }
             }
         }
-        let stored = if exists { dir.offsets(&topic, id.index) } else { Stored::default() };
+        let stored =
+            if exists { dir.offsets(&topic, id.index) } else { CheckpointOffsets::default() };
         let load::Loaded { opened, writer, unstored, is_stored, gave_up, cleaned, tombstones } =
             if exists {
-                let Stored { recovery_point, start, high_watermark } = stored;
+                let CheckpointOffsets { recovery_point, start, high_watermark } = stored;
                 let found = load::Found {
                     path: &path,
                     direct: shard.config.direct_io,

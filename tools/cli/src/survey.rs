@@ -25,7 +25,7 @@ pub const END: i64 = -1;
 
 /// What the online log directories of a broker hold.
 #[derive(Default)]
-pub struct Stored {
+pub struct DiskUsage {
     /// The size of their file systems. 0 if the broker does not tell.
     pub disk_bytes: u64,
     /// The free space of their file systems.
@@ -37,10 +37,10 @@ pub struct Stored {
 }
 
 /// Asks one broker.
-pub fn stored(cluster: &mut Cluster, broker: i32) -> Result<Stored, Failure> {
+pub fn stored(cluster: &mut Cluster, broker: i32) -> Result<DiskUsage, Failure> {
     let response = cluster.call(broker, |_| DescribeLogDirsRequest::default().with_topics(None))?;
     check(|| format!("log directories of broker {broker}"), response.error_code, None)?;
-    let mut stored = Stored::default();
+    let mut stored = DiskUsage::default();
     for dir in response.results.iter().filter(|dir| dir.error_code == 0) {
         stored.disk_bytes += u64::try_from(dir.total_bytes).unwrap_or(0);
         stored.usable_bytes += u64::try_from(dir.usable_bytes).unwrap_or(0);
@@ -73,7 +73,7 @@ pub fn tiered_partitions(
 }
 
 /// The size of each partition: that of its largest replica.
-pub fn sizes<'a>(brokers: impl IntoIterator<Item = &'a Stored>) -> BTreeMap<Place, u64> {
+pub fn sizes<'a>(brokers: impl IntoIterator<Item = &'a DiskUsage>) -> BTreeMap<Place, u64> {
     let mut sizes = BTreeMap::new();
     for (place, bytes) in brokers.into_iter().flat_map(|stored| &stored.replicas) {
         let largest: &mut u64 = sizes.entry(place.clone()).or_default();

@@ -81,7 +81,7 @@ impl Consumer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::requests::{Origin, batch_of, record};
+    use crate::requests::{BatchProducer, batch_of, record};
     use crate::wire::Writer;
 
     const TOPIC: TopicId = [1; 16];
@@ -90,7 +90,7 @@ mod tests {
     fn response(session_id: i32, offset: i64) -> Vec<u8> {
         let mut records = Writer::default();
         record(&mut records, 0, Some(&9_u64.to_be_bytes()), b"value");
-        let mut batch = batch_of(&records, 1, Origin::NONE, 0);
+        let mut batch = batch_of(&records, 1, BatchProducer::NONE, 0);
         batch[..8].copy_from_slice(&offset.to_be_bytes());
         let mut reply = Writer::default();
         reply.i32(0).tags().i32(0).i16(0).i32(session_id).uvarint(2).raw(&TOPIC).uvarint(2);

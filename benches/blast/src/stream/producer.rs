@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::schedule::Schedule;
 use crate::counts::Counted;
-use crate::requests::{self, Origin, TopicKey, batch_of, next_noise, produce_to, record};
+use crate::requests::{self, BatchProducer, TopicKey, batch_of, next_noise, produce_to, record};
 use crate::wire::Writer;
 
 /// `max.in.flight.requests.per.connection`.
@@ -135,7 +135,7 @@ impl Producer {
                     let key = (due.as_nanos() as u64).to_be_bytes();
                     record(&mut self.scratch, delta as i32, Some(&key), &self.value);
                 }
-                let origin = Origin::idempotent(self.id, self.epoch, queue.sequence);
+                let origin = BatchProducer::idempotent(self.id, self.epoch, queue.sequence);
                 let batch = batch_of(&self.scratch, count as i32, origin, timestamp_ms);
                 queue.sequence = queue.sequence.wrapping_add(count as i32) & i32::MAX;
                 counted.records += count as u64;

@@ -9,7 +9,7 @@ use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{ShareOperation, Text};
 use flowstone_partition::Isolation;
-use flowstone_share::{NO_OFFSET, Operation, Stored};
+use flowstone_share::{NO_OFFSET, Operation, StoredState};
 use flowstone_types::{AclOperation, AclResource, PartitionId, Uuid};
 use flowstone_wire::messages::share::{
     AskedGroup, AskedTopic, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
@@ -103,7 +103,8 @@ async fn describe(
         let partition = |index| {
             let offset = id.clone().and_then(|topic| {
                 let id = PartitionId { topic, index };
-                let state = states.get(&id).cloned().unwrap_or_else(|| Ok(Stored::default()))?;
+                let state =
+                    states.get(&id).cloned().unwrap_or_else(|| Ok(StoredState::default()))?;
                 let lag = match ends.get(&id) {
                     Some(end) => {
                         (end - state.start_offset - i64::from(state.complete_count)).max(0)
@@ -111,7 +112,7 @@ async fn describe(
                     None if has_lag(&state) => return Err(ErrorCode::LeaderNotAvailable.into()),
                     None => -1,
                 };
-                let Stored { start_offset, leader_epoch, .. } = state;
+                let StoredState { start_offset, leader_epoch, .. } = state;
                 Ok(PartitionOffset { start_offset, leader_epoch, lag, ..Default::default() })
             });
             let (error_code, error_message) = error_of(&offset);
@@ -123,7 +124,7 @@ async fn describe(
     Ok(topics.into_iter().zip(ids).map(topic).collect())
 }
 
-fn has_lag(state: &Stored) -> bool {
+fn has_lag(state: &StoredState) -> bool {
     state.start_offset != NO_OFFSET && state.complete_count >= 0
 }
 

@@ -7,7 +7,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{Batching, Record};
 use flowstone_partition::{Acks, NotCommitted};
 use flowstone_runtime::{deadline, now, spawn};
-use flowstone_share::{Config, Error, Key, Log, Operation, Prune, ShareStates, Stored, Turn};
+use flowstone_share::{Config, Error, Key, Log, Operation, Prune, ShareStates, StoredState, Turn};
 use flowstone_types::{Instant, Offset, PartitionId, ProducerId, SHARE_GROUP_STATE};
 use flowstone_wire::ErrorCode;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ impl Coordinators<ShareStates> {
         id: PartitionId,
         key: &Key,
         operation: Operation,
-    ) -> impl Future<Output = Result<Stored, Refusal>> + use<> {
+    ) -> impl Future<Output = Result<StoredState, Refusal>> + use<> {
         let asked = self.serving(id).and_then(|shell| {
             let answer = shell
                 .turn(|core, shell| shell.with_turn(|turn| core.request(key, operation, turn)));

@@ -29,7 +29,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// A write makes no further attempt after this time.
-const WRITE_MAX: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A response of at most this size never waits for memory.
 const OWN_RESPONSE_BYTES: usize = 16 << 10;
 /// So many permissions are checked before other tasks of the shard run.
@@ -112,7 +112,7 @@ impl Caller<'_> {
         is_deletion: bool,
     ) -> Result<Decided, ApiError> {
         let broker = self.broker;
-        let mut until = now().after(WRITE_MAX);
+        let mut until = now().after(WRITE_TIMEOUT);
         let _turn = deadline(until, broker.registry().writers.wait()).await.ok_or_else(|| {
             ApiError::timeout("earlier changes are not committed yet, so this one was not tried")
         })?;
@@ -144,7 +144,7 @@ impl Caller<'_> {
                 }
             };
             match outcome.as_ref().map_err(|why| why.code) {
-                Ok(()) => (until, unknown) = (now().after(WRITE_MAX), None),
+                Ok(()) => (until, unknown) = (now().after(WRITE_TIMEOUT), None),
                 Err(ErrorCode::RequestTimedOut) => unknown = unknown.or(before.map(|it| it.end)),
                 Err(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge) => {
                     let text = format!(

@@ -5,7 +5,7 @@ use flowstone_base::node::LISTENER_SHARD;
 use flowstone_config::Config;
 use flowstone_links::{Links, Security};
 use flowstone_metadata::Image;
-use flowstone_registry::{Compiled, Origin, Table};
+use flowstone_registry::{Compiled, Table, TopicOrigin};
 use flowstone_runtime::local::Notify;
 use flowstone_security::login::exchange::Proved;
 use flowstone_transport::Stream;
@@ -51,7 +51,7 @@ pub struct Standing {
     /// Why the registry is read-only, if it is.
     pub read_only: Option<String>,
     /// Decides whether new ids skip ahead.
-    pub origin: Origin,
+    pub origin: TopicOrigin,
 }
 
 /// What all shards share.

@@ -9,7 +9,7 @@ use flowstone_config::{MirrorState, Value};
 use flowstone_controller::{NewTopic, REGISTRY_OWNER_KEY, SCHEMAS_TOPIC, is_owned_by_registry};
 use flowstone_links::{CallError, Links};
 use flowstone_metadata::{ConfigResource, Image, features};
-use flowstone_registry::{BATCH_BYTES_MAX, Origin, Table};
+use flowstone_registry::{BATCH_BYTES_MAX, Table, TopicOrigin};
 use flowstone_replicas::replication::broker_address;
 use flowstone_runtime::sleep;
 use flowstone_schema::Request;
@@ -113,7 +113,7 @@ pub fn standing(broker: &Broker, table: &Table) -> Standing {
                 "{SCHEMAS_TOPIC} cannot be created while broker {id} has no schema registry. Upgrade that broker, or unregister it if it is gone."
             )
         });
-        return Standing { read_only, origin: Origin::default() };
+        return Standing { read_only, origin: TopicOrigin::default() };
     };
     let config = |key| image.config(&ConfigResource::topic(SCHEMAS_TOPIC), key).unwrap_or_default();
     let state = MirrorState::parse(config(MirrorState::KEY).trim()).unwrap_or(MirrorState::None);
@@ -139,7 +139,7 @@ pub fn standing(broker: &Broker, table: &Table) -> Standing {
     let is_copy = state != MirrorState::None
         || !source.is_empty()
         || (table.counts().schemas == 0 && may_have_foreign_ids(broker, image));
-    Standing { read_only, origin: Origin { identity, is_copy } }
+    Standing { read_only, origin: TopicOrigin { identity, is_copy } }
 }
 
 /// Whether records may name the ids of another `_schemas`: of one that was deleted, or that a mirror or a restore has left behind.

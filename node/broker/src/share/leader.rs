@@ -13,7 +13,7 @@ use flowstone_replicas::fetch::tiered::{ConsumerId, offset_for_timestamp};
 use flowstone_replicas::traffic::add;
 use flowstone_replicas::wakes::Wake;
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
-use flowstone_share::{Exhausted, Holder, Key, NO_OFFSET, Operation, SharePartition, Stored};
+use flowstone_share::{Exhausted, Holder, Key, NO_OFFSET, Operation, SharePartition, StoredState};
 use flowstone_types::{Instant, Offset, Timestamp};
 use flowstone_wire::ErrorCode;
 use futures_lite::future::or;
@@ -161,7 +161,7 @@ async fn ask(
     broker: &Rc<Broker>,
     led: &Led,
     operation: &Operation,
-) -> Result<Option<Stored>, Refusal> {
+) -> Result<Option<StoredState>, Refusal> {
     led.check_leader()?;
     let why = match state_calls::ask(broker, &led.key, operation).await {
         Ok(stored) => return Ok(Some(stored)),

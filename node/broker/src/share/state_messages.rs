@@ -2,7 +2,7 @@
 
 use flowstone_base::refusal::Refusal;
 use flowstone_schema::Request;
-use flowstone_share::{Operation, StateBatch, Stored, Update};
+use flowstone_share::{Operation, StateBatch, StoredState, Update};
 use flowstone_types::PartitionId;
 use flowstone_wire::messages::share_state::{
     DeletePartition, DeleteShareGroupStateRequest, DeleteShareGroupStateResponse, DeleteTopic,
@@ -16,7 +16,7 @@ use flowstone_wire::messages::share_state::{
 use flowstone_wire::{ErrorCode, by_topic};
 
 /// The result of an operation.
-pub type Outcome = Result<Stored, Refusal>;
+pub type Outcome = Result<StoredState, Refusal>;
 
 /// A request with operations of one kind, for partitions of one group.
 pub trait StateRequest: Request {
@@ -43,8 +43,8 @@ trait Asked {
 
 /// The part of a response that is about one partition, without its index and its error.
 trait Told {
-    fn of(stored: Stored) -> Self;
-    fn into_stored(self) -> Stored;
+    fn of(stored: StoredState) -> Self;
+    fn into_stored(self) -> StoredState;
 }
 
 /// Implements [`StateRequest`]. `$operation` makes the operation of a partition.
@@ -178,30 +178,32 @@ impl Asked for DeletePartition {
 }
 
 impl Told for PartitionResult {
-    fn of(_: Stored) -> Self {
+    fn of(_: StoredState) -> Self {
         Self::default()
     }
 
-    fn into_stored(self) -> Stored {
-        Stored::default()
+    fn into_stored(self) -> StoredState {
+        StoredState::default()
     }
 }
 
 impl Told for PartitionState {
-    fn of(Stored { state_epoch, start_offset, batches, .. }: Stored) -> Self {
+    fn of(StoredState { state_epoch, start_offset, batches, .. }: StoredState) -> Self {
         let batches = batches.iter().map(to_wire).collect();
         Self { state_epoch, start_offset, batches, ..Self::default() }
     }
 
-    fn into_stored(self) -> Stored {
+    fn into_stored(self) -> StoredState {
         let Self { state_epoch, start_offset, batches, .. } = self;
         let batches = batches.iter().map(from_wire).collect();
-        Stored { state_epoch, start_offset, batches, ..Stored::default() }
+        StoredState { state_epoch, start_offset, batches, ..StoredState::default() }
     }
 }
 
 impl Told for PartitionSummary {
-    fn of(Stored { state_epoch, leader_epoch, start_offset, complete_count, .. }: Stored) -> Self {
+    fn of(
+        StoredState { state_epoch, leader_epoch, start_offset, complete_count, .. }: StoredState,
+    ) -> Self {
         Self {
             state_epoch,
             leader_epoch,
@@ -211,7 +213,7 @@ impl Told for PartitionSummary {
         }
     }
 
-    fn into_stored(self) -> Stored {
+    fn into_stored(self) -> StoredState {
         let Self {
             state_epoch,
             leader_epoch,
@@ -219,7 +221,7 @@ impl Told for PartitionSummary {
             delivery_complete_count: complete_count,
             ..
         } = self;
-        Stored { state_epoch, leader_epoch, start_offset, complete_count, batches: Vec::new() }
+        StoredState { state_epoch, leader_epoch, start_offset, complete_count, batches: Vec::new() }
     }
 }
 

@@ -25,7 +25,7 @@ const CALL: Limits = Limits { body_bytes: 64 << 10, time: Duration::from_secs(5)
 
 /// A source of credentials, and how its server is reached.
 #[derive(Clone)]
-pub struct Origin {
+pub struct CredentialProvider {
     pub source: CredentialSource,
     pub tls: Option<ClientTls>,
     pub proxy: Option<Proxy>,
@@ -33,7 +33,7 @@ pub struct Origin {
 
 /// The credentials of one shard.
 pub struct Renewed {
-    origin: Origin,
+    origin: CredentialProvider,
     current: RefCell<Result<Credentials, String>>,
     /// The next fetch is due then. It is `NEVER` during a fetch.
     due: Cell<Instant>,
@@ -43,7 +43,7 @@ pub struct Renewed {
 }
 
 impl Renewed {
-    pub fn new(origin: Origin) -> Rc<Self> {
+    pub fn new(origin: CredentialProvider) -> Rc<Self> {
         let current = RefCell::new(Err("they have not arrived in time".to_owned()));
         Rc::new(Self {
             origin,
@@ -94,7 +94,7 @@ impl Renewed {
     }
 }
 
-impl Origin {
+impl CredentialProvider {
     async fn lease(&self) -> Result<Lease, String> {
         let body = match self.source.clone() {
             CredentialSource::Static(credentials) => {

@@ -13,7 +13,7 @@ use flowstone_s3::{
 };
 use flowstone_tls::{ClientTls, Settings, cas_of_host};
 
-use crate::credentials::Origin;
+use crate::credentials::CredentialProvider;
 
 /// A bucket or a directory, with the prefix of all keys.
 #[derive(Clone)]
@@ -34,7 +34,7 @@ pub(crate) struct BucketAccess {
     pub url: Url,
     pub tls: Option<ClientTls>,
     pub proxy: Option<Proxy>,
-    pub credentials: Origin,
+    pub credentials: CredentialProvider,
 }
 
 /// What the calls of one shard may take.
@@ -165,7 +165,7 @@ impl BucketSettings {
         &self,
         variable: &dyn Fn(&str) -> Option<String>,
         is_of_amazon: bool,
-    ) -> Result<Origin, String> {
+    ) -> Result<CredentialProvider, String> {
         let environment = Environment {
             variable,
             read: &read_secrets,
@@ -199,7 +199,7 @@ impl BucketSettings {
                 (tls_for(&parse("AWS_EC2_METADATA_SERVICE_ENDPOINT", url)?, None)?, None)
             }
         };
-        Ok(Origin { source, tls, proxy })
+        Ok(CredentialProvider { source, tls, proxy })
     }
 }
 

@@ -15,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::{Folder, on_one_shard, on_shards, skipped};
 use flowstone_runtime::{
-    Buffer, DiskTraits, File, Io, OpenOptions, Plan, deadline, fit_buffers, fs, io_in_use, launch,
-    mailbox, now, offload, probe, set_disks, set_io, set_memory_limit, shard_index,
+    Buffer, DiskBlocking, File, Io, OpenOptions, Plan, deadline, fit_buffers, fs, io_in_use,
+    launch, mailbox, now, offload, probe, set_disks, set_io, set_memory_limit, shard_index,
     shard_shares_max, sleep, spawn, termination, yield_now,
 };
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -267,7 +267,9 @@ fn a_disk_that_hangs_takes_no_thread_of_another() {
     probe().unwrap(); // It raises the limit of open files.
     let hanging = Folder::new("hanging");
     let healthy = Folder::new("healthy");
-    set_disks([&hanging, &healthy].map(|it| (it.path().to_owned(), DiskTraits::default())).into());
+    set_disks(
+        [&hanging, &healthy].map(|it| (it.path().to_owned(), DiskBlocking::default())).into(),
+    );
     let pipe = hanging.join("pipe");
     let file = healthy.join("file");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());

@@ -11,5 +11,5 @@ mod secured;
 mod stream;
 
 pub use handshake::{HandshakeError, Turns};
-pub use rest::Rest;
+pub use rest::UnsentBytes;
 pub use stream::{Detached, Stream};

@@ -5,7 +5,7 @@
 
 use crate::incoming::{Incoming, KEPT_BYTES_MAX};
 use crate::patience::within;
-use crate::rest::Rest;
+use crate::rest::UnsentBytes;
 use bytes::{Buf, Bytes};
 use flowstone_runtime::{Buffer, Connection, PAGE_BYTES, Unsent};
 use flowstone_tls::{RECORD_BYTES_MAX, Refusal, Session};
@@ -167,7 +167,7 @@ impl Secured {
             let encrypted = self.with_session(|session| encrypt(session, &mut parts))?;
             if let Err(error) = socket.send(vec![encrypted]).await {
                 let Unsent(encrypted) = error.downcast()?;
-                let rest = Rest { encrypted, plain: parts.into() };
+                let rest = UnsentBytes { encrypted, plain: parts.into() };
                 return Err(io::Error::new(io::ErrorKind::Interrupted, rest));
             }
         }

@@ -130,7 +130,7 @@ impl Stream {
         self.send(parts).await.map(|()| sent)
     }
 
-    /// Sends [`crate::Rest::encrypted`]. After another interruption, what is left of them is [`crate::Rest::plain`].
+    /// Sends [`crate::UnsentBytes::encrypted`]. After another interruption, what is left of them is [`crate::UnsentBytes::plain`].
     pub async fn send_encrypted(&self, parts: Vec<Bytes>) -> io::Result<()> {
         self.socket.send(parts).await
     }
@@ -140,7 +140,7 @@ impl Stream {
         self.socket.writable().await
     }
 
-    /// See [`Connection::interrupt_send`]. [`crate::Rest::of`] takes the error of the send.
+    /// See [`Connection::interrupt_send`]. [`crate::UnsentBytes::from_error`] takes the error of the send.
     pub fn interrupt_send(&self) {
         self.socket.interrupt_send();
     }

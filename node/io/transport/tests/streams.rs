@@ -4,7 +4,7 @@ use bytes::Bytes;
 use flowstone_runtime::sim::{NetFaults, World};
 use flowstone_runtime::{Buffer, Connection, Listener, connect, local, now, sleep, spawn};
 use flowstone_tls::{ClientTls, ServerTls, Settings};
-use flowstone_transport::{HandshakeError, Rest, Stream, Turns};
+use flowstone_transport::{HandshakeError, Stream, Turns, UnsentBytes};
 use flowstone_types::Timestamp;
 use std::io;
 use std::net::SocketAddr;
@@ -227,15 +227,17 @@ fn an_interrupted_send_and_an_interrupted_receive_go_on() {
     let serve = move |stream: Stream| async move {
         stream.handshake(&Turns::default()).await.unwrap();
         interrupt_often(stream.clone());
-        let mut rest = Rest::of(stream.send(parts(&pattern(BYTES))).await.unwrap_err()).unwrap();
+        let mut rest =
+            UnsentBytes::from_error(stream.send(parts(&pattern(BYTES))).await.unwrap_err())
+                .unwrap();
         assert!(!rest.encrypted.is_empty());
         loop {
             while let Err(error) = stream.send_encrypted(rest.encrypted).await {
-                rest.encrypted = Rest::of(error).unwrap().plain;
+                rest.encrypted = UnsentBytes::from_error(error).unwrap().plain;
             }
             sleep(Duration::from_millis(50)).await;
             let Err(error) = stream.send(rest.plain).await else { break };
-            rest = Rest::of(error).unwrap();
+            rest = UnsentBytes::from_error(error).unwrap();
         }
     };
     let ask = move |socket| async move {

@@ -21,11 +21,11 @@ pub(crate) const SEAL_BYTES: u32 = 28;
 pub struct Chunks {
     pub(crate) chunk_bytes: u32,
     pub(crate) segment_bytes: u32,
-    pub(crate) stored: Stored,
+    pub(crate) stored: StoredAs,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Stored {
+pub(crate) enum StoredAs {
     Plain,
     Encrypted,
     /// Compressed, and perhaps encrypted: where each chunk ends in the object.
@@ -54,12 +54,12 @@ impl Chunks {
 
     /// Spans begin at multiples of this size. It is 1 for a segment that is stored as it is.
     pub fn alignment(&self) -> u64 {
-        if self.stored == Stored::Plain { 1 } else { self.chunk_bytes.into() }
+        if self.stored == StoredAs::Plain { 1 } else { self.chunk_bytes.into() }
     }
 
     /// Whether the chunks are compressed.
     pub fn is_compressed(&self) -> bool {
-        matches!(self.stored, Stored::Compressed(_))
+        matches!(self.stored, StoredAs::Compressed(_))
     }
 
     /// The smallest span that has the wanted positions, as far as the segment has them.
@@ -89,9 +89,11 @@ impl Chunks {
     fn stored_position(&self, position: u64) -> u64 {
         let before = position.div_ceil(self.chunk_bytes.into());
         match &self.stored {
-            Stored::Plain => position,
-            Stored::Encrypted => position + before * u64::from(SEAL_BYTES),
-            Stored::Compressed(ends) => ends[..before as usize].last().map_or(0, |&end| end.into()),
+            StoredAs::Plain => position,
+            StoredAs::Encrypted => position + before * u64::from(SEAL_BYTES),
+            StoredAs::Compressed(ends) => {
+                ends[..before as usize].last().map_or(0, |&end| end.into())
+            }
         }
     }
 }

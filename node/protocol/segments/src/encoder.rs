@@ -1,6 +1,6 @@
 //! Makes the three objects of a segment.
 
-use crate::chunks::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, Chunks, SEAL_BYTES, Stored};
+use crate::chunks::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, Chunks, SEAL_BYTES, StoredAs};
 use crate::keyring::{Keyring, SegmentKey, WrappedKey};
 use crate::manifest::{Indexes, Manifest, SegmentMetadata};
 use bytes::Bytes;
@@ -34,9 +34,9 @@ impl Encoder {
         // The plugin cannot read an empty list of chunk sizes.
         let compress = encoding.compress && segment_bytes > 0;
         let stored = match (compress, &key) {
-            (true, _) => Stored::Compressed(Vec::new()),
-            (false, Some(_)) => Stored::Encrypted,
-            (false, None) => Stored::Plain,
+            (true, _) => StoredAs::Compressed(Vec::new()),
+            (false, Some(_)) => StoredAs::Encrypted,
+            (false, None) => StoredAs::Plain,
         };
         let compressor = compress.then(|| Compressor::new(ZSTD_LEVEL).expect("the level is valid"));
         Self { chunks: Chunks { chunk_bytes, segment_bytes, stored }, key, compressor }
@@ -50,14 +50,14 @@ impl Encoder {
     /// The size of the `.log` object. `None` while pieces remain to be measured.
     pub fn stored_bytes(&self) -> Option<u64> {
         match &self.chunks.stored {
-            Stored::Compressed(ends) if ends.len() != self.chunks.count() => None,
+            StoredAs::Compressed(ends) if ends.len() != self.chunks.count() => None,
             _ => Some(self.chunks.stored_bytes()),
         }
     }
 
     /// Notes the compressed size of the next piece.
     pub fn measure(&mut self, piece: &[u8]) {
-        let (Stored::Compressed(ends), Some(zstd)) =
+        let (StoredAs::Compressed(ends), Some(zstd)) =
             (&mut self.chunks.stored, &mut self.compressor)
         else {
             return;
@@ -71,7 +71,7 @@ impl Encoder {
 
     /// The bytes of the `.log` object for a piece. Without compression and encryption, that is the piece itself.
     pub fn encode(&mut self, piece: Bytes) -> Bytes {
-        if self.chunks.stored == Stored::Plain {
+        if self.chunks.stored == StoredAs::Plain {
             return piece;
         }
         let chunks = piece.chunks(self.alignment());

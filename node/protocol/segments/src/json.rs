@@ -3,7 +3,7 @@
 //! The plugin refuses unknown fields, so we add none. We ignore unknown fields in `remoteLogSegmentMetadata`, because
 //! they depend on Kafka's version. Elsewhere they could change the meaning of the bytes.
 
-use crate::chunks::{CHUNK_BYTES_MAX, Chunks, LISTED_CHUNKS_MAX, SEAL_BYTES, Stored};
+use crate::chunks::{CHUNK_BYTES_MAX, Chunks, LISTED_CHUNKS_MAX, SEAL_BYTES, StoredAs};
 use crate::error::{FormatError, damaged, require};
 use crate::keyring::WrappedKey;
 use crate::manifest::{Indexes, MANIFEST_BYTES_MAX, Manifest, SegmentMetadata};
@@ -107,9 +107,9 @@ struct ChunkIndex {
 impl ChunkIndex {
     fn of(chunks: &Chunks) -> Self {
         let (added, listed) = match &chunks.stored {
-            Stored::Plain => (Some(0), None),
-            Stored::Encrypted => (Some(u64::from(SEAL_BYTES)), None),
-            Stored::Compressed(ends) => (None, Some(write_sizes(ends))),
+            StoredAs::Plain => (Some(0), None),
+            StoredAs::Encrypted => (Some(u64::from(SEAL_BYTES)), None),
+            StoredAs::Compressed(ends) => (None, Some(write_sizes(ends))),
         };
         let full = added.map(|added| u64::from(chunks.chunk_bytes) + added);
         let before_last = chunks.count().saturating_sub(1) as u64;
@@ -132,14 +132,14 @@ impl ChunkIndex {
         if (compressed || encrypted) && bytes > CHUNK_BYTES_MAX {
             return Err(FormatError::ChunksTooLarge(bytes));
         }
-        let stored = if encrypted { Stored::Encrypted } else { Stored::Plain };
+        let stored = if encrypted { StoredAs::Encrypted } else { StoredAs::Plain };
         let mut chunks = Chunks { chunk_bytes, segment_bytes, stored };
         if compressed {
             require(chunks.count() <= LISTED_CHUNKS_MAX, "it has too many chunks")?;
             let size_max = zstd::zstd_safe::compress_bound(bytes as usize) as u32 + SEAL_BYTES;
             let listed = self.transformed_chunks.as_ref().filter(|_| self.r#type == "variable");
             let ends = listed.and_then(|text| read_sizes(text, chunks.count(), size_max));
-            chunks.stored = Stored::Compressed(ends.ok_or_else(|| damaged(SIZES))?);
+            chunks.stored = StoredAs::Compressed(ends.ok_or_else(|| damaged(SIZES))?);
         } else {
             require(*self == Self::of(&chunks), SIZES)?;
         }

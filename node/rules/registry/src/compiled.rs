@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use flowstone_formats::{Format, InvalidSchema, Schema};
 
 use crate::limits::{REFERENCE_DEPTH_MAX, REFERENCES_MAX};
-use crate::stored::{Reference, Stored};
+use crate::stored::{Reference, StoredSchema};
 use crate::table::Table;
 
 /// The compiled schemas of one broker. Failures are remembered too.
@@ -27,7 +27,7 @@ struct Cache {
 
 struct Entry {
     /// Keeps the address from being used again.
-    stored: Arc<Stored>,
+    stored: Arc<StoredSchema>,
     /// The table's `links` when the references were resolved.
     links: Arc<()>,
     result: Result<Arc<Schema>, InvalidSchema>,
@@ -45,7 +45,7 @@ impl Compiled {
     pub fn get(
         &self,
         table: &Table,
-        stored: &Arc<Stored>,
+        stored: &Arc<StoredSchema>,
     ) -> Option<Result<Arc<Schema>, InvalidSchema>> {
         let mut cache = self.lock();
         let entry = cache.entries.get_mut(&Arc::as_ptr(stored).addr())?;
@@ -58,7 +58,7 @@ impl Compiled {
     pub fn compile(
         &self,
         table: &Table,
-        stored: &Arc<Stored>,
+        stored: &Arc<StoredSchema>,
     ) -> Result<Arc<Schema>, InvalidSchema> {
         if let Some(result) = self.get(table, stored) {
             return result;

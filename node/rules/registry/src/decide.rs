@@ -9,13 +9,13 @@ use flowstone_types::AclOperation;
 use crate::access::{Access, Question};
 use crate::call::Call;
 use crate::compiled::{Compiled, Sources};
-use crate::ids::Origin;
+use crate::ids::TopicOrigin;
 use crate::json;
 use crate::limits::{BATCH_BYTES_MAX, BYTES_PER_STEP, QUICK_STEPS_MAX, STEPS_MAX, WORK_BYTES_MAX};
 use crate::record::{Key, Record};
 use crate::response::{ApiError, Response, code};
 use crate::settings::Mode;
-use crate::stored::Stored;
+use crate::stored::StoredSchema;
 use crate::table::{Table, Versions};
 
 /// The most bytes that a record takes in a batch, besides its key and its value.
@@ -32,7 +32,7 @@ pub struct Situation<'a> {
     /// Whether this registry may write.
     pub writer: Writer,
     /// Where `_schemas` comes from.
-    pub origin: Origin,
+    pub origin: TopicOrigin,
     /// A larger table takes no new versions, and no settings of subjects. Deletions pass.
     pub memory_bytes_max: usize,
     /// The time since 1970.
@@ -227,7 +227,7 @@ impl<'a> Deciding<'a> {
     /// A compiled schema of the table, and its bytes with those of its references.
     pub fn compile(
         &self,
-        stored: &Arc<Stored>,
+        stored: &Arc<StoredSchema>,
     ) -> Step<Result<(Arc<Schema>, usize), InvalidSchema>> {
         self.work(0)?;
         let sources = Sources::of(self.table, &stored.text, &stored.references);

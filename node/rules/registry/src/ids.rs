@@ -17,7 +17,7 @@ const SKIP_SPREAD: u64 = 20_000_000;
 
 /// Where `_schemas` comes from.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Origin {
+pub struct TopicOrigin {
     /// Changes when `_schemas` is another topic, or was promoted.
     pub identity: u64,
     /// Whether the topic was mirrored or restored, or is empty although other topics may name ids.
@@ -37,23 +37,23 @@ pub struct UsedIds {
 
 impl Table {
     /// Whether the last NOOP value was written to this very topic. If so, new ids need no new NOOP record.
-    pub(crate) fn knows(&self, origin: Origin) -> bool {
+    pub(crate) fn knows(&self, origin: TopicOrigin) -> bool {
         self.used_ids.as_ref().is_some_and(|used| used.identity == origin.identity)
     }
 
     /// The highest id of a context that may have been given out.
-    pub(crate) fn highest_id(&self, context: &str, origin: Origin) -> u32 {
+    pub(crate) fn highest_id(&self, context: &str, origin: TopicOrigin) -> u32 {
         self.contexts.get(context).map_or(0, |it| it.highest_id).max(self.floor(origin))
     }
 
-    pub(crate) fn used_ids_now(&self, origin: Origin) -> UsedIds {
+    pub(crate) fn used_ids_now(&self, origin: TopicOrigin) -> UsedIds {
         let floor = self.floor(origin);
         let above = self.contexts.iter().filter(|(_, context)| context.highest_id > floor);
         let highest_ids = above.map(|(name, it)| (name.to_string(), it.highest_id)).collect();
         UsedIds { identity: origin.identity, floor, highest_ids }
     }
 
-    fn floor(&self, origin: Origin) -> u32 {
+    fn floor(&self, origin: TopicOrigin) -> u32 {
         let recorded = self.used_ids.as_ref().map_or(0, |used| used.floor);
         if self.knows(origin) || (self.used_ids.is_none() && !origin.is_copy) {
             return recorded;

@@ -16,7 +16,7 @@ use crate::ids::UsedIds;
 use crate::json::{self, Object};
 use crate::limits::NUMBER_MAX;
 use crate::settings::{Config, LEVEL, Level, Mode};
-use crate::stored::{Reference, Stored};
+use crate::stored::{Reference, StoredSchema};
 use crate::subject;
 use crate::table::Version;
 
@@ -145,7 +145,7 @@ pub fn read_version(
     }
     let mut references = it.references.unwrap_or_default();
     Reference::qualify(&mut references, subject::context(subject));
-    let mut schema = Stored::new(format, it.schema, references, it.metadata, it.rule_set);
+    let mut schema = StoredSchema::new(format, it.schema, references, it.metadata, it.rule_set);
     schema.id = it.id;
     // Confluent's registry stores the GUID when it encrypts metadata.
     let md5 = it.unused.get("md5").and_then(|it| BASE64_STANDARD.decode(it.as_str()?).ok());

@@ -15,7 +15,7 @@ pub const LATEST: i32 = -1;
 
 /// A schema with its id, references, metadata and rule set.
 #[derive(Debug)]
-pub struct Stored {
+pub struct StoredSchema {
     pub(crate) id: u32,
     pub(crate) format: Format,
     pub(crate) text: Box<str>,
@@ -53,7 +53,7 @@ impl Reference {
     }
 }
 
-impl Stored {
+impl StoredSchema {
     /// The format.
     pub const fn format(&self) -> Format {
         self.format

@@ -13,7 +13,7 @@ use flowstone_config::{SubjectNameStrategy, Validation, ValueValidation};
 use flowstone_formats::framing::{Part, SchemaId, message_indexes};
 use flowstone_formats::{Format, InvalidSchema, Payload, Schema};
 
-use crate::{Compiled, Stored, Table};
+use crate::{Compiled, StoredSchema, Table};
 
 /// The most bytes of a batch that is checked on a shard, also after its decompression.
 const SHARD_BATCH_BYTES_MAX: usize = 256 << 10;
@@ -281,7 +281,8 @@ impl<'a> PartCheck<'a> {
             return Ok(());
         }
         let Schemas { table, compiled, .. } = self.schemas;
-        let stored: &Arc<Stored> = table.schema(&self.subject, id).ok_or_else(|| self.unknown())?;
+        let stored: &Arc<StoredSchema> =
+            table.schema(&self.subject, id).ok_or_else(|| self.unknown())?;
         let schema = match self.place {
             Place::Shard => compiled.get(table, stored).ok_or(Unfit::Stop(Stop::Uncompiled))?,
             Place::Thread => compiled.compile(table, stored),

@@ -8,7 +8,7 @@
 use crate::records::{
     self, ReplayError, ShareSnapshotValue, ShareUpdateValue, read_key, read_value, write_key,
 };
-use crate::state::{Key, NO_OFFSET, Stored, Update, combine};
+use crate::state::{Key, NO_OFFSET, StoredState, Update, combine};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -132,7 +132,7 @@ pub struct Prune {
 
 #[derive(Default, Debug)]
 struct Entry {
-    stored: Stored,
+    stored: StoredState,
     snapshot_epoch: i32,
     /// Updates since the last snapshot.
     updates: i32,
@@ -193,7 +193,7 @@ impl ShareStates {
             ((ShareSnapshotValue::KEY, key), None) => _ = self.entries.remove(&read_key(key)?),
             ((ShareSnapshotValue::KEY, key), Some(value)) => {
                 let value: ShareSnapshotValue = read_value(value)?;
-                let stored = Stored {
+                let stored = StoredState {
                     state_epoch: value.state_epoch,
                     leader_epoch: value.leader_epoch,
                     start_offset: value.start_offset,
@@ -236,7 +236,7 @@ impl ShareStates {
         key: &Key,
         operation: Operation,
         turn: &mut Turn<'_>,
-    ) -> Result<Stored, Error> {
+    ) -> Result<StoredState, Error> {
         if key.group.is_empty() || key.group.len() > GROUP_ID_BYTES_MAX {
             return Err(Error::Invalid);
         }
@@ -252,7 +252,7 @@ impl ShareStates {
                 // Also written if the epoch is the same. A coordinator that was replaced cannot commit the record, so it
                 // cannot answer with an old state.
                 if leader_epoch != ANY_EPOCH {
-                    let Stored { start_offset, complete_count, .. } = stored;
+                    let StoredState { start_offset, complete_count, .. } = stored;
                     let update = Update { start_offset, complete_count, batches: Vec::new() };
                     self.update(key, leader_epoch, &update, turn)?;
                 }
@@ -277,11 +277,11 @@ impl ShareStates {
             Operation::Delete if self.entries.contains_key(key) => self.delete(key, turn)?,
             Operation::Delete | Operation::Summary => {}
         }
-        let summary = |entry: &Entry| Stored { batches: Vec::new(), ..entry.stored };
+        let summary = |entry: &Entry| StoredState { batches: Vec::new(), ..entry.stored };
         Ok(self.entries.get(key).map(summary).unwrap_or_default())
     }
 
-    fn of_leader(&self, key: &Key, leader_epoch: i32) -> Result<&Stored, Error> {
+    fn of_leader(&self, key: &Key, leader_epoch: i32) -> Result<&StoredState, Error> {
         let stored = &self.entries.get(key).ok_or(Error::Uninitialized)?.stored;
         let is_fenced = leader_epoch != ANY_EPOCH && leader_epoch < stored.leader_epoch;
         if is_fenced { Err(Error::FencedLeaderEpoch) } else { Ok(stored) }
@@ -311,7 +311,8 @@ impl ShareStates {
             Some(_) | None => {}
         }
         let complete_count = if start_offset == NO_OFFSET { -1 } else { 0 };
-        let stored = Stored { state_epoch, start_offset, complete_count, ..Stored::default() };
+        let stored =
+            StoredState { state_epoch, start_offset, complete_count, ..StoredState::default() };
         self.snapshot(key, stored, turn)
     }
 
@@ -324,7 +325,7 @@ impl ShareStates {
     ) -> Result<(), Error> {
         let entry = self.entries.get_mut(key).expect("the caller found it");
         entry.is_in_use = true;
-        let mut stored = Stored { leader_epoch, ..entry.stored.clone() };
+        let mut stored = StoredState { leader_epoch, ..entry.stored.clone() };
         stored.apply(update);
         if stored.batches.len() > BATCHES_MAX {
             return Err(Error::Invalid);
@@ -349,7 +350,12 @@ impl ShareStates {
         Ok(())
     }
 
-    fn snapshot(&mut self, key: &Key, stored: Stored, turn: &mut Turn<'_>) -> Result<(), Error> {
+    fn snapshot(
+        &mut self,
+        key: &Key,
+        stored: StoredState,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), Error> {
         let known = self.entries.get(key);
         let snapshot_epoch = known.map_or(0, |entry| entry.snapshot_epoch.wrapping_add(1));
         let is_unread = known.is_none_or(|entry| entry.is_unread);
@@ -372,7 +378,7 @@ impl ShareStates {
     }
 
     /// Applies a snapshot.
-    fn put(&mut self, key: &Key, stored: Stored, snapshot_epoch: i32, is_unread: bool) {
+    fn put(&mut self, key: &Key, stored: StoredState, snapshot_epoch: i32, is_unread: bool) {
         let entry = self.entries.entry(key.clone()).or_default();
         let is_in_use = entry.is_in_use && entry.stored.state_epoch == stored.state_epoch;
         *entry = Entry {

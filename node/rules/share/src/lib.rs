@@ -38,7 +38,7 @@ pub use records::{ReplayError, ShareKey, ShareSnapshotValue, ShareUpdateValue, S
 pub use sessions::{
     CLOSE_EPOCH, OPEN_EPOCH, SESSION_PARTITIONS_MAX, Session, SessionError, SessionKey, Sessions,
 };
-pub use state::{Key, NO_OFFSET, Stored, Update};
+pub use state::{Key, NO_OFFSET, StoredState, Update};
 
 /// A group id or a member id.
 pub type Text = alloc::sync::Arc<str>;

@@ -29,7 +29,7 @@ impl Key {
 
 /// What the share coordinator has of a share partition.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Stored {
+pub struct StoredState {
     /// Changes when the state is initialized.
     pub state_epoch: i32,
     /// The epoch of the last leader that has read the state.
@@ -42,7 +42,7 @@ pub struct Stored {
     pub batches: Vec<StateBatch>,
 }
 
-impl Default for Stored {
+impl Default for StoredState {
     fn default() -> Self {
         Self {
             state_epoch: 0,
@@ -65,7 +65,7 @@ pub struct Update {
     pub batches: Vec<StateBatch>,
 }
 
-impl Stored {
+impl StoredState {
     /// Applies an update.
     pub fn apply(&mut self, update: &Update) {
         if update.start_offset != NO_OFFSET {

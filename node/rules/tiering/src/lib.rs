@@ -37,7 +37,9 @@ pub use admission::{Admission, Conflict, Decision, Stage, StoreHealth};
 pub use catalogue::{ABANDONED_AFTER_MS, Catalogue, Depth, Listed, Missing, Verdict, Wanted};
 pub use fence::{Access, Fence, FenceObject, FenceReader, FenceWrite, Tokens};
 pub use local::{LocalSegments, Undated};
-pub use reconcile::{Ahead, Condition, LeaderView, Reconciliation, Stored, contradict, reconcile};
+pub use reconcile::{
+    Ahead, Condition, LeaderView, Reconciliation, StoredUpload, contradict, reconcile,
+};
 pub use retention::retained_start;
 pub use segment::{History, RemoteSegment, Summary};
 pub use walk::{Found, Walk};

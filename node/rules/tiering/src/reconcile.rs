@@ -27,7 +27,7 @@ pub enum Condition {
 
 /// One upload in the store.
 #[derive(Clone, Copy, Debug)]
-pub struct Stored<'a> {
+pub struct StoredUpload<'a> {
     /// What names its objects.
     pub id: SegmentId,
     /// `None` without a readable manifest.
@@ -127,7 +127,7 @@ impl Reconciliation {
 /// `segments` are in the order of their ids.
 pub fn reconcile(
     log: &LeaderView<'_>,
-    segments: &[Stored<'_>],
+    segments: &[StoredUpload<'_>],
     markers: &[StartMarker],
 ) -> Reconciliation {
     // A trim may have passed the local start during the listing.
@@ -242,7 +242,10 @@ fn cover(
 }
 
 /// The store's own history ends with the object of the latest epoch.
-fn store_end(segments: &[Stored<'_>], markers: &[StartMarker]) -> Option<(LeaderEpoch, Ahead)> {
+fn store_end(
+    segments: &[StoredUpload<'_>],
+    markers: &[StartMarker],
+) -> Option<(LeaderEpoch, Ahead)> {
     let complete = segments.iter().filter(|it| it.condition != Condition::Incomplete);
     let last_segment = complete
         .filter_map(|it| {
@@ -289,7 +292,7 @@ mod tests {
         };
         let summaries: Vec<_> = uploads.iter().map(summary).collect();
         let stored =
-            uploads.iter().zip(&summaries).zip(0..).map(|((upload, summary), id)| Stored {
+            uploads.iter().zip(&summaries).zip(0..).map(|((upload, summary), id)| StoredUpload {
                 id: SegmentId { start: Offset(upload.0[0].1), id: Uuid(id) },
                 summary: (upload.1 >= 0).then_some(summary),
                 condition: upload.2,

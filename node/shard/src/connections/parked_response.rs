@@ -21,7 +21,7 @@ use flowstone_runtime::{
     Buffer, File, OpenOptions, PAGE_BYTES, now, open_files_max, sleep, sleep_until,
 };
 use flowstone_store::segment_files;
-use flowstone_transport::{Rest, Stream};
+use flowstone_transport::{Stream, UnsentBytes};
 use flowstone_types::{Instant, Offset, PartitionId};
 use futures_lite::future::or;
 use std::cell::RefCell;
@@ -49,7 +49,7 @@ const SEGMENT_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 const INTERRUPT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The partition and offset from which some records of a response were read.
-pub struct Origin {
+pub struct ReadOrigin {
     /// Their partition.
     pub id: PartitionId,
     /// The offset from which they were read.
@@ -159,9 +159,9 @@ impl<'a> ParkedResponse<'a> {
     /// of their records.
     pub async fn park(
         &mut self,
-        rest: Rest,
+        rest: UnsentBytes,
         total: usize,
-        origins: &[Origin],
+        origins: &[ReadOrigin],
         locate: &impl Fn(PartitionId, Offset) -> Locating,
     ) {
         self.pieces.extend(Piece::encrypted(&rest.encrypted));
@@ -237,7 +237,7 @@ impl<'a> ParkedResponse<'a> {
             self.on_link(memory, self.socket.send(parts)).await
         };
         let Err(error) = result else { return Ok((true, memory)) };
-        let rest = Rest::of(error)?;
+        let rest = UnsentBytes::from_error(error)?;
         piece.sent = piece.bytes - length(&rest.plain);
         let unsent = (piece.sent < piece.bytes).then_some(piece);
         for piece in unsent.into_iter().chain(Piece::encrypted(&rest.encrypted)) {

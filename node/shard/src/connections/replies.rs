@@ -7,12 +7,12 @@
 //! Invariant: a connection with many unanswered produces waits for its own replies, never for those of others. So a partition
 //! that waits for a follower holds up only its own producers.
 
-use super::parked_response::{LinkWait, Locating, Origin, ParkedResponse, Storage};
+use super::parked_response::{LinkWait, Locating, ParkedResponse, ReadOrigin, Storage};
 use super::window::Window;
 use bytes::Bytes;
 use flowstone_base::budget::{Budget, Held};
 use flowstone_runtime::{Sent, local::Notify, turn_began};
-use flowstone_transport::{Rest, Stream};
+use flowstone_transport::{Stream, UnsentBytes};
 use flowstone_types::{Instant, Offset, PartitionId};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -29,7 +29,7 @@ pub enum Reply {
     Parts(Vec<Bytes>),
     /// The response to a fetch, the memory that its records hold, and the partitions from which
     /// they were read.
-    Fetched(Vec<Bytes>, Held, Vec<Origin>),
+    Fetched(Vec<Bytes>, Held, Vec<ReadOrigin>),
     /// The client asked for no response (acks=0).
     Nothing,
     /// The request cannot be answered, for this reason. The connection is closed.
@@ -259,7 +259,7 @@ impl Replies {
         (storage, locate): (&Storage, &impl Fn(PartitionId, Offset) -> Locating),
     ) -> io::Result<()> {
         let mut response = ParkedResponse::new(socket, storage, &self.link_wait);
-        response.park(Rest::of(error)?, batch.bytes, &batch.origins, locate).await;
+        response.park(UnsentBytes::from_error(error)?, batch.bytes, &batch.origins, locate).await;
         self.is_parked.set(true);
         let result = response.send(memory).await;
         self.is_parked.set(false);
@@ -302,7 +302,7 @@ struct Batch {
     /// The bytes that their requests count in `Replies::unanswered`.
     request_bytes: u64,
     memory: Option<Held>,
-    origins: Vec<Origin>,
+    origins: Vec<ReadOrigin>,
     hang_up: Option<String>,
 }
 

@@ -6,7 +6,7 @@
 use super::call::{Answering, Call, Fetching};
 use super::fetch_response::{Fetched, without_partitions};
 use crate::connections::client::Client;
-use crate::connections::parked_response::{ORIGIN_BYTES_MIN, Origin};
+use crate::connections::parked_response::{ORIGIN_BYTES_MIN, ReadOrigin};
 use crate::connections::replies::{Pending, Reply};
 use crate::fetch::{self, FetchLimits, Reads};
 use crate::quotas::enforce;
@@ -125,20 +125,23 @@ pub(super) async fn answer(
 /// are sent from their segment files. Each comes with the address of its longest slice, by which
 /// `origins` finds it in the encoded response. Its `start` is the position of that slice in the
 /// read.
-fn large_reads(places: &Places<PartitionKey>, reads: &[ReadResult]) -> Vec<(*const u8, Origin)> {
+fn large_reads(
+    places: &Places<PartitionKey>,
+    reads: &[ReadResult],
+) -> Vec<(*const u8, ReadOrigin)> {
     let large = places.due().zip(reads).filter_map(|(place, read)| {
         let parts = &read.as_ref().ok().filter(|it| it.bytes >= ORIGIN_BYTES_MIN)?.parts;
         let id = place.found().ok()?.id;
         let from = Offset(place.wanted.offset);
         let longest = (0..parts.len()).max_by_key(|at| parts[*at].len())?;
         let [start, bytes] = [&parts[..longest], parts].map(|it| it.iter().map(Bytes::len).sum());
-        Some((parts[longest].as_ptr(), Origin { id, from, start, bytes }))
+        Some((parts[longest].as_ptr(), ReadOrigin { id, from, start, bytes }))
     });
     large.collect()
 }
 
 /// Finds the positions of the results of `large_reads` in the `parts` of the encoded response.
-fn origins(large: Vec<(*const u8, Origin)>, parts: &[Bytes]) -> Vec<Origin> {
+fn origins(large: Vec<(*const u8, ReadOrigin)>, parts: &[Bytes]) -> Vec<ReadOrigin> {
     let mut parts = parts.iter();
     let mut end = 0;
     let found = large.into_iter().map_while(|(address, origin)| {
@@ -146,7 +149,7 @@ fn origins(large: Vec<(*const u8, Origin)>, parts: &[Bytes]) -> Vec<Origin> {
             end += part.len();
             part.as_ptr() == address
         })?;
-        Some(Origin { start: (end - longest.len()).checked_sub(origin.start)?, ..origin })
+        Some(ReadOrigin { start: (end - longest.len()).checked_sub(origin.start)?, ..origin })
     });
     found.collect()
 }

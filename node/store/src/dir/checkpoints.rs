@@ -50,9 +50,9 @@ pub(super) struct Checkpoints {
     old_journal: Option<Vec<String>>,
 }
 
-/// Offsets of a partition, from the checkpoints.
+/// The offsets of a partition in the checkpoint files.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Stored {
+pub(crate) struct CheckpointOffsets {
     /// Everything below was on stable storage; `None` where no checkpoint says.
     pub recovery_point: Option<Offset>,
     /// The first offset that may be read.
@@ -244,9 +244,9 @@ impl LogDir {
     }
 
     /// What the checkpoints say of a partition.
-    pub(crate) fn offsets(&self, topic: &str, index: i32) -> Stored {
+    pub(crate) fn offsets(&self, topic: &str, index: i32) -> CheckpointOffsets {
         let table = self.checkpoints();
-        Stored {
+        CheckpointOffsets {
             recovery_point: table.recovery_points.get(topic, index),
             start: table.starts.get(topic, index).unwrap_or(Offset::ZERO),
             high_watermark: table.high_watermarks.get(topic, index).unwrap_or(Offset::ZERO),

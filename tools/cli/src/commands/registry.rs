@@ -155,7 +155,8 @@ fn of_topic(topic: &Topic, configs: &TopicConfigs, brokers: usize) -> Vec<Findin
     let only_compacted = Some(CleanupPolicy { delete: false, compact: true });
     let is_small =
         config(configs, "max.message.bytes").parse().is_ok_and(|it: usize| it < BATCH_BYTES_MAX);
-    // The controller refuses a takeover for all but the last.
+    // While one of the three `Wrong` configs is found, the controller refuses to make this registry
+    // the topic's owner. It does not check `max.message.bytes`.
     for (state, is_found, key, needed) in [
         (
             State::Wrong,

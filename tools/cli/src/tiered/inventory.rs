@@ -9,7 +9,7 @@ use flowstone_objects::ObjectError;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::spawn;
 use flowstone_segments::{Decoder, Manifest, Object, Part, SegmentId, StartMarker, names};
-use flowstone_tiering::{Condition, LeaderView, Reconciliation, Stored, Summary, reconcile};
+use flowstone_tiering::{Condition, LeaderView, Reconciliation, StoredUpload, Summary, reconcile};
 use flowstone_types::{Offset, PartitionId};
 use flowstone_wire::tiered::TieredPartition;
 
@@ -167,7 +167,7 @@ impl Inventory {
     }
 
     /// Whether the store has records that the log has deleted, and no marker of that deletion.
-    pub fn has_outlived_log(&self) -> bool {
+    pub fn has_unmarked_deleted_records(&self) -> bool {
         let mut manifests = self.segments.iter().filter_map(|it| it.manifest.as_ref());
         let first = self.first_offset();
         first < self.log.start && manifests.any(|it| it.metadata.end > first)
@@ -215,7 +215,7 @@ impl Inventory {
         let summaries: Vec<_> =
             self.segments.iter().map(|it| it.manifest.as_ref().map(Summary::of)).collect();
         let stored = self.segments.iter().zip(&summaries).filter_map(|(segment, summary)| {
-            Some(Stored {
+            Some(StoredUpload {
                 id: segment.id,
                 summary: summary.as_ref(),
                 condition: condition(segment)?,

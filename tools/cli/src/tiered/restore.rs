@@ -174,7 +174,8 @@ impl Restore {
                 let inventory =
                     Inventory::take(store, cluster, &topic, index, Depth::Manifests).await?;
                 let start = starts.and_then(|it| it.get(&index));
-                if start.is_some_and(|it| *it < inventory.log.start) && inventory.has_outlived_log()
+                if start.is_some_and(|it| *it < inventory.log.start)
+                    && inventory.has_unmarked_deleted_records()
                 {
                     bail!(
                         "retention has just deleted records of {}-{index} that the store has. Run the command again",
@@ -367,7 +368,7 @@ impl Plan {
             require_usable(&inventory, last, end)?;
             highest = highest.max(found.store_epoch.unwrap_or(highest));
             let takes_start = is_restored && last.is_some();
-            if (is_restored || last.is_some()) && inventory.has_outlived_log() {
+            if (is_restored || last.is_some()) && inventory.has_unmarked_deleted_records() {
                 let fate = if takes_start {
                     "come back"
                 } else {

@@ -26,7 +26,7 @@ static DISKS: OnceLock<Vec<Disk>> = OnceLock::new();
 
 /// When the kernel makes the thread wait that starts a transfer on a disk, although io_uring asks it not to. By default, never.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct DiskTraits {
+pub struct DiskBlocking {
     /// The requests that the device's queue holds, and the most bytes of one request. A further request waits for a place.
     pub queue: Option<(usize, usize)>,
     /// A write to new blocks may wait for the file system's journal, which records the extent.
@@ -37,7 +37,7 @@ pub struct DiskTraits {
 
 pub(super) struct Disk {
     root: PathBuf,
-    traits: DiskTraits,
+    blocking: DiskBlocking,
     /// The device's requests for the transfers of all shards.
     requests: AtomicUsize,
     pub directories: Pool,
@@ -46,19 +46,19 @@ pub(super) struct Disk {
 }
 
 /// Names the directories that may each be on a disk of their own. Call it once, before the shards start.
-pub fn set_disks(roots: Vec<(PathBuf, DiskTraits)>) {
+pub fn set_disks(roots: Vec<(PathBuf, DiskBlocking)>) {
     assert!(DISKS.set(disks_at(roots)).is_ok(), "the disks are set once, before their first use");
 }
 
-fn disks_at(roots: Vec<(PathBuf, DiskTraits)>) -> Vec<Disk> {
-    let disk = |(root, traits)| Disk {
+fn disks_at(roots: Vec<(PathBuf, DiskBlocking)>) -> Vec<Disk> {
+    let disk = |(root, blocking)| Disk {
         root,
-        traits,
+        blocking,
         requests: AtomicUsize::new(0),
         directories: Pool::new(DIRECTORY_THREADS_MAX),
         files: [FILE_THREADS_MAX; 2].map(Pool::new),
     };
-    std::iter::once((PathBuf::new(), DiskTraits::default())).chain(roots).map(disk).collect()
+    std::iter::once((PathBuf::new(), DiskBlocking::default())).chain(roots).map(disk).collect()
 }
 
 pub(super) fn disks() -> &'static [Disk] {
@@ -79,7 +79,7 @@ pub(super) fn workers_max() -> usize {
 impl Disk {
     /// Counts a read or a write of `bytes` in the device's queue.
     pub(super) fn transfer(&self, bytes: usize) -> Transfer<'_> {
-        let requests = self.traits.queue.map_or(0, |(_, bytes_max)| bytes.div_ceil(bytes_max));
+        let requests = self.blocking.queue.map_or(0, |(_, bytes_max)| bytes.div_ceil(bytes_max));
         self.requests.fetch_add(requests, Relaxed);
         Transfer { disk: self, requests }
     }
@@ -94,13 +94,13 @@ pub(super) struct Transfer<'a> {
 impl Transfer<'_> {
     /// Whether the thread that starts it may have to wait for a place in the device's queue.
     pub(super) fn may_block(&self) -> bool {
-        let Disk { traits, requests, .. } = self.disk;
-        traits.queue.is_some_and(|(places, _)| requests.load(Relaxed) > places / QUEUE_SHARE)
+        let Disk { blocking, requests, .. } = self.disk;
+        blocking.queue.is_some_and(|(places, _)| requests.load(Relaxed) > places / QUEUE_SHARE)
     }
 
     /// The same for a write, which may also wait for the file system.
     pub(super) fn write_may_block(&self, is_overwrite: bool) -> bool {
-        let DiskTraits { first_writes_block, all_writes_block, .. } = self.disk.traits;
+        let DiskBlocking { first_writes_block, all_writes_block, .. } = self.disk.blocking;
         all_writes_block || first_writes_block && !is_overwrite || self.may_block()
     }
 }
@@ -170,13 +170,13 @@ impl<K> Lanes<K> {
 mod tests {
     use super::*;
 
-    fn disk(traits: DiskTraits) -> Disk {
-        disks_at(vec![(PathBuf::from("/data"), traits)]).remove(1)
+    fn disk(blocking: DiskBlocking) -> Disk {
+        disks_at(vec![(PathBuf::from("/data"), blocking)]).remove(1)
     }
 
     #[test]
     fn transfers_block_while_half_of_the_queue_is_in_use() {
-        let disk = disk(DiskTraits { queue: Some((16, 128 << 10)), ..DiskTraits::default() });
+        let disk = disk(DiskBlocking { queue: Some((16, 128 << 10)), ..DiskBlocking::default() });
         let large = disk.transfer(1 << 20);
         assert!(!large.may_block());
         let small = disk.transfer(4096);
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn writes_block_as_their_file_system_says() {
         let blocks = |first_writes_block, all_writes_block| {
-            let disk = disk(DiskTraits { queue: None, first_writes_block, all_writes_block });
+            let disk = disk(DiskBlocking { queue: None, first_writes_block, all_writes_block });
             let it = disk.transfer(1 << 30);
             [it.may_block(), it.write_may_block(true), it.write_may_block(false)]
         };

@@ -28,7 +28,7 @@ mod unlink;
 mod uring;
 
 pub use block_on::block_on;
-pub use disks::{DiskTraits, set_disks};
+pub use disks::{DiskBlocking, set_disks};
 pub(crate) use file::File;
 pub(crate) use host_name::host_name;
 pub(crate) use mail::{Mailbox, Mailer, mailbox};

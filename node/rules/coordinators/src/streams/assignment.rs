@@ -3,7 +3,7 @@
 use super::group::{Draft, Member};
 use super::sticky::{TaskHolder, TaskSet, assign_tasks};
 use super::task::{Role, Task};
-use super::topology::{Configured, Stored, TASKS_MAX};
+use super::topology::{Configured, StoredTopology, TASKS_MAX};
 use crate::request::Text;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -32,7 +32,12 @@ impl TaskOffsets {
 
 impl Draft<'_> {
     /// The offsets only improve the assignment, so they are dropped if there is no memory for them.
-    pub(super) fn note_task_offsets(&mut self, id: &Text, offsets: &[TaskOffset], stored: &Stored) {
+    pub(super) fn note_task_offsets(
+        &mut self,
+        id: &Text,
+        offsets: &[TaskOffset],
+        stored: &StoredTopology,
+    ) {
         let known = offsets.iter().filter_map(|it| {
             let (subtopology, _) = stored.places.get_key_value(&*it.subtopology_id)?;
             Some((subtopology.clone(), it.partition, it.offset))
@@ -48,7 +53,11 @@ impl Draft<'_> {
     }
 
     /// Begins the target assignment of the group epoch.
-    pub(super) fn begin_assignment(&mut self, stored: Arc<Stored>, configured: Arc<Configured>) {
+    pub(super) fn begin_assignment(
+        &mut self,
+        stored: Arc<StoredTopology>,
+        configured: Arc<Configured>,
+    ) {
         let standbys = usize::try_from(self.config.standby_replicas).unwrap_or(0);
         let offsets = self.group.counts.task_offsets.clone();
         let tasks: usize = configured.tasks.values().map(|count| *count as usize).sum();
@@ -63,7 +72,7 @@ impl Draft<'_> {
 
 fn assign(
     members: &[(Text, Member)],
-    stored: &Stored,
+    stored: &StoredTopology,
     configured: &Configured,
     offsets: &TaskOffsets,
     standbys: usize,

@@ -2,7 +2,7 @@
 
 use super::group::{Member, StreamsGroup};
 use super::task::listed;
-use super::topology::Stored;
+use super::topology::StoredTopology;
 use crate::cluster::Cluster;
 use crate::error::{Failure, wire_code};
 use crate::request::Text;
@@ -64,7 +64,11 @@ impl StreamsGroup {
     }
 
     /// Once the group is ready, internal topics have their real number of partitions.
-    fn describe_topology(&self, stored: &Stored, cluster: &dyn Cluster) -> DescribedTopology {
+    fn describe_topology(
+        &self,
+        stored: &StoredTopology,
+        cluster: &dyn Cluster,
+    ) -> DescribedTopology {
         let names = |names: &[String]| {
             let mut names = names.to_vec();
             names.sort_unstable();
@@ -99,7 +103,7 @@ impl StreamsGroup {
     /// The input partitions of each member that has an `application.server`, for interactive queries.
     pub(super) fn endpoints(
         &self,
-        stored: &Stored,
+        stored: &StoredTopology,
         cluster: &dyn Cluster,
     ) -> Vec<EndpointToPartitions> {
         let inputs = |tasks: Vec<TaskIds>| {

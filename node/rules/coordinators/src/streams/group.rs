@@ -4,7 +4,7 @@ use super::assignment::TaskOffsets;
 use super::records::StreamsGroupMemberMetadataValue as Metadata;
 use super::request::StreamsConfig;
 use super::task::{ROLES, Role, Task};
-use super::topology::{Configured, Stored};
+use super::topology::{Configured, StoredTopology};
 use crate::cluster::Cluster;
 use crate::config::{Config, members_max};
 use crate::error::Error;
@@ -42,7 +42,7 @@ pub(crate) struct Streams {
 #[derive(Clone, Debug)]
 pub(crate) struct Values {
     /// `None` only while the log is read, or if the log lacks the record.
-    pub(super) stored: Option<Arc<Stored>>,
+    pub(super) stored: Option<Arc<StoredTopology>>,
     /// The epoch of the topology if all its topics were there when the group epoch began. Otherwise -1.
     pub validated_epoch: i32,
     /// `streams.num.standby.replicas` when the group epoch began.

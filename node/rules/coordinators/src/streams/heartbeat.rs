@@ -4,7 +4,7 @@ use super::group::{Draft, Member};
 use super::records::StreamsGroupMemberMetadataValue as Metadata;
 use super::request::{StreamsBeat, StreamsHeartbeat};
 use super::task::{Task, listed};
-use super::topology::{Configured, Stored};
+use super::topology::{Configured, StoredTopology};
 use crate::consumer::{JOIN_EPOCH, metadata_hash};
 use crate::error::{Error, Failure};
 use crate::members::Report;
@@ -101,9 +101,9 @@ impl Draft<'_> {
     }
 
     /// The first member sets the group's topology. Later members must have the same, or an older epoch.
-    fn accept(&mut self, topology: Option<Topology>) -> Result<Arc<Stored>, Failure> {
+    fn accept(&mut self, topology: Option<Topology>) -> Result<Arc<StoredTopology>, Failure> {
         let values = &mut self.group.values;
-        match (&values.stored, topology.map(Stored::new)) {
+        match (&values.stored, topology.map(StoredTopology::new)) {
             (None, Some(new)) => Ok(values.stored.insert(Arc::new(new)).clone()),
             (None, None) => {
                 let message = "The group has no topology. The member must rejoin.";
@@ -121,7 +121,7 @@ impl Draft<'_> {
     /// Raises the group epoch if the members have `changed`, or the topics, or the number of standbys.
     fn update_group_epoch(
         &mut self,
-        stored: &Stored,
+        stored: &StoredTopology,
         changed: bool,
     ) -> Result<Arc<Configured>, Failure> {
         let values = &mut self.group.values;
@@ -149,7 +149,7 @@ impl Draft<'_> {
     /// Computes the target assignment of the group epoch. Returns the config that delays it, if one does.
     fn update_target(
         &mut self,
-        stored: &Arc<Stored>,
+        stored: &Arc<StoredTopology>,
         configured: &Arc<Configured>,
     ) -> Option<&'static str> {
         let epochs = self.group.epochs;
@@ -181,7 +181,7 @@ impl Draft<'_> {
     fn statuses(
         &self,
         member: &Member,
-        stored: &Stored,
+        stored: &StoredTopology,
         configured: &Configured,
         delay: Option<&str>,
     ) -> Vec<Status> {

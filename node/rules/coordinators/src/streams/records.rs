@@ -4,7 +4,7 @@
 
 use super::group::{Current, Streams, StreamsGroup};
 use super::task::{ROLES, Task, each_task, from_lists, listed};
-use super::topology::Stored;
+use super::topology::StoredTopology;
 use crate::load::{ReplayError, read};
 use crate::members::Progress;
 use crate::modern::{Format, Key, OwnRecords, Previous, RecordTypes};
@@ -163,7 +163,7 @@ impl Format for Streams {
         _: &Key,
         value: Option<&[u8]>,
     ) -> Result<(), ReplayError> {
-        group.values.stored = value.map(read).transpose()?.map(Stored::new).map(Arc::new);
+        group.values.stored = value.map(read).transpose()?.map(StoredTopology::new).map(Arc::new);
         Ok(())
     }
 

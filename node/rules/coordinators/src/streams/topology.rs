@@ -25,7 +25,7 @@ const MEMORY_PER_BYTE: usize = 4;
 
 /// A topology, with what requests look up in it.
 #[derive(Debug)]
-pub(super) struct Stored {
+pub(super) struct StoredTopology {
     pub topology: Topology,
     /// The position of each subtopology, by its id.
     pub places: BTreeMap<Text, usize>,
@@ -111,7 +111,7 @@ pub(super) fn check(topology: &Topology) -> Result<(), Failure> {
     Ok(())
 }
 
-impl Stored {
+impl StoredTopology {
     /// Tagged fields are dropped, because their numbers may mean something else in a record than in a request.
     pub fn new(mut topology: Topology) -> Self {
         topology.unknown_tags = UnknownTags::default();

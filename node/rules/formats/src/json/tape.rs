@@ -357,13 +357,13 @@ impl<'a> Parser<'a> {
         let id = self.push(Token::new(kind, 0, 0));
         let first = self.open.len();
         self.at += 1;
-        let mut has_more = !self.skips_mark(end);
+        let mut has_more = !self.consume_after_blanks(end);
         while has_more {
             let (name, name_hash) = if kind == Kind::Object { self.name()? } else { (0, 0) };
             let value = self.value(depth)?;
             self.open.push(Child { name, name_hash, value });
-            has_more = self.skips_mark(b',');
-            if !has_more && !self.skips(end) {
+            has_more = self.consume_after_blanks(b',');
+            if !has_more && !self.consume(end) {
                 return Err(self.expected("a comma or a closing bracket"));
             }
         }
@@ -386,7 +386,7 @@ impl<'a> Parser<'a> {
         }
         let id = self.string()?;
         let hash = hash_of(self.lists.bytes(self.text, id));
-        if self.skips_mark(b':') { Ok((id, hash)) } else { Err(self.expected("a colon")) }
+        if self.consume_after_blanks(b':') { Ok((id, hash)) } else { Err(self.expected("a colon")) }
     }
 
     fn close_object(&mut self, first: usize) {
@@ -407,16 +407,16 @@ impl<'a> Parser<'a> {
 
     fn number(&mut self) -> Result<Id, Malformed> {
         let start = self.at;
-        self.skips(b'-');
-        if !self.skips(b'0') {
+        self.consume(b'-');
+        if !self.consume(b'0') {
             self.digits()?;
         }
         let integer_end = self.at;
-        if self.skips(b'.') {
+        if self.consume(b'.') {
             self.digits()?;
         }
-        if self.skips(b'e') || self.skips(b'E') {
-            let _ = self.skips(b'+') || self.skips(b'-');
+        if self.consume(b'e') || self.consume(b'E') {
+            let _ = self.consume(b'+') || self.consume(b'-');
             self.digits()?;
         }
         let is_plain_integer = self.at == integer_end;
@@ -435,7 +435,7 @@ impl<'a> Parser<'a> {
         let start = self.at + 1;
         let end = plain_text_end(self.text.as_bytes(), start);
         self.at = end;
-        if !self.skips(b'"') {
+        if !self.consume(b'"') {
             return self.string_with_escapes(start);
         }
         Ok(self.push(Token::new(Kind::String, start, end)))
@@ -447,11 +447,11 @@ impl<'a> Parser<'a> {
         let first = self.lists.unescaped.len();
         loop {
             self.lists.unescaped.push_str(&self.text[start..self.at]);
-            if self.skips(b'"') {
+            if self.consume(b'"') {
                 let token = Token::new(Kind::String, first, self.lists.unescaped.len());
                 return Ok(self.push(Token { is_escaped: true, ..token }));
             }
-            if !self.skips(b'\\') {
+            if !self.consume(b'\\') {
                 return Err(self.expected("the end of the string"));
             }
             let character = self.escape().ok_or_else(|| self.expected("a valid escape"))?;
@@ -463,12 +463,12 @@ impl<'a> Parser<'a> {
 
     /// What follows a backslash. Half of a surrogate pair is no character.
     fn escape(&mut self) -> Option<char> {
-        if let Some(at) = br#""\/bfnrt"#.iter().position(|byte| self.skips(*byte)) {
+        if let Some(at) = br#""\/bfnrt"#.iter().position(|byte| self.consume(*byte)) {
             return Some(b"\"\\/\x08\x0c\n\r\t"[at].into());
         }
         let first = self.code_unit()?;
         char::from_u32(first.into()).or_else(|| {
-            let second = self.skips(b'\\').then(|| self.code_unit())??;
+            let second = self.consume(b'\\').then(|| self.code_unit())??;
             char::decode_utf16([first, second]).next()?.ok()
         })
     }
@@ -493,11 +493,13 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn skips_mark(&mut self, mark: u8) -> bool {
-        self.skips(mark) || self.after_blanks() == Some(mark) && self.skips(mark)
+    /// As [`Self::consume`], but skips blanks first.
+    fn consume_after_blanks(&mut self, byte: u8) -> bool {
+        self.consume(byte) || self.after_blanks() == Some(byte) && self.consume(byte)
     }
 
-    fn skips(&mut self, byte: u8) -> bool {
+    /// Moves past `byte` if it comes next. Returns whether it did.
+    fn consume(&mut self, byte: u8) -> bool {
         let is_next = self.text.as_bytes().get(self.at) == Some(&byte);
         self.at += usize::from(is_next);
         is_next

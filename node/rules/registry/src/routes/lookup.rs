@@ -17,7 +17,7 @@ use crate::decide::{Deciding, Decision, Step, Stop};
 use crate::metadata::{self, Metadata};
 use crate::response::{ApiError, code};
 use crate::settings::METADATA;
-use crate::stored::{LATEST, Reference, Stored};
+use crate::stored::{LATEST, Reference, StoredSchema};
 use crate::subject;
 use crate::table::Version;
 
@@ -208,7 +208,7 @@ impl<'a> Deciding<'a> {
     pub fn is_same(
         &self,
         candidate: &Candidate<'_>,
-        stored: &Arc<Stored>,
+        stored: &Arc<StoredSchema>,
         likeness: Likeness,
     ) -> Step<bool> {
         if stored.format != candidate.format
@@ -244,7 +244,7 @@ impl<'a> Deciding<'a> {
     }
 
     /// Whether the candidate defines the types that a stored schema refers to. Java's generated Avro classes carry such a text.
-    fn is_resolved(&self, candidate: &Candidate<'_>, stored: &Arc<Stored>) -> Step<bool> {
+    fn is_resolved(&self, candidate: &Candidate<'_>, stored: &Arc<StoredSchema>) -> Step<bool> {
         let are_avro = candidate.format == Format::Avro && stored.format == Format::Avro;
         if !are_avro || !candidate.references.is_empty() || stored.references.is_empty() {
             return Ok(false);

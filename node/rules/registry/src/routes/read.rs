@@ -11,7 +11,7 @@ use crate::access::Question;
 use crate::decide::{Deciding, Decision, Step, Stop};
 use crate::json::Object;
 use crate::response::{ApiError, code};
-use crate::stored::Stored;
+use crate::stored::StoredSchema;
 use crate::subject::{self, DEFAULT_CONTEXT};
 use crate::table::{Context, Version};
 
@@ -67,7 +67,11 @@ impl<'a> Deciding<'a> {
     }
 
     /// The first readable schemas with a GUID, each with its context. There is at least one.
-    pub fn find_guid(&self, guid: u128, count_max: usize) -> Step<Vec<(&'a str, &'a Arc<Stored>)>> {
+    pub fn find_guid(
+        &self,
+        guid: u128,
+        count_max: usize,
+    ) -> Step<Vec<(&'a str, &'a Arc<StoredSchema>)>> {
         let mut found = Vec::new();
         let mut questions = Vec::new();
         // A hidden schema looks like an unknown one. Otherwise a user could test guesses of its text.
@@ -187,7 +191,7 @@ impl<'a> Deciding<'a> {
         Ok(object.end())
     }
 
-    fn schema_members(&self, object: Object, schema: &Arc<Stored>) -> Step<Object> {
+    fn schema_members(&self, object: Object, schema: &Arc<StoredSchema>) -> Step<Object> {
         self.step(schema.references.len())?;
         let mut references = Cow::Borrowed(&*schema.references);
         if self.call.query.get("referenceFormat") == Some("qualified") {
@@ -199,7 +203,7 @@ impl<'a> Deciding<'a> {
     }
 
     /// The text in the form that the parameter `format` asks for. As in Confluent's registry, a form of another format has no effect.
-    fn text<'s>(&self, schema: &'s Arc<Stored>) -> Step<Cow<'s, str>> {
+    fn text<'s>(&self, schema: &'s Arc<StoredSchema>) -> Step<Cow<'s, str>> {
         self.step_bytes(schema.text.len() + schema.annotation_bytes())?;
         let form = self.call.query.get("format").unwrap_or_default().to_ascii_lowercase();
         match (&*form, schema.format) {

@@ -16,7 +16,7 @@ use crate::outline::outline;
 use crate::record::{self, Key, Record};
 use crate::response::{ApiError, code};
 use crate::settings::{Mode, RULE_SETS, context_scope, is_turned_on};
-use crate::stored::{LATEST, Stored};
+use crate::stored::{LATEST, StoredSchema};
 use crate::subject::{self, DEFAULT_CONTEXT};
 use crate::table::Version;
 
@@ -106,7 +106,7 @@ impl Deciding<'_> {
         candidate: &Candidate<'_>,
         posted: &Posted,
         may_read: bool,
-    ) -> Step<(u32, Arc<Stored>)> {
+    ) -> Step<(u32, Arc<StoredSchema>)> {
         let subject = candidate.subject;
         if posted.id.is_some() {
             let message = format!(
@@ -157,9 +157,9 @@ impl Deciding<'_> {
     fn equal_schema(
         &self,
         candidate: &Candidate<'_>,
-        new: &Stored,
+        new: &StoredSchema,
         metadata: Option<&Metadata>,
-    ) -> Step<Option<Arc<Stored>>> {
+    ) -> Step<Option<Arc<StoredSchema>>> {
         let Some(context) = self.table.contexts.get(subject::context(candidate.subject)) else {
             return Ok(None);
         };
@@ -188,7 +188,11 @@ impl Deciding<'_> {
     }
 
     /// A version in `IMPORT`, with the id of the request.
-    fn imported(&self, candidate: &Candidate<'_>, posted: &Posted) -> Step<(u32, Arc<Stored>)> {
+    fn imported(
+        &self,
+        candidate: &Candidate<'_>,
+        posted: &Posted,
+    ) -> Step<(u32, Arc<StoredSchema>)> {
         let subject = candidate.subject;
         let in_range =
             |number: i64| u32::try_from(number).ok().filter(|it| (1..=IMPORTED_MAX).contains(it));
@@ -236,7 +240,10 @@ impl Deciding<'_> {
         // Registries print Protobuf differently, and the GUID must survive a migration.
         let keeps_text = candidate.format == Format::Protobuf && !candidate.is_descriptor();
         let text = if keeps_text { candidate.text } else { &self.parsed(candidate)?.text };
-        Ok((number, Arc::new(Stored { id, ..stored(candidate, text, posted.metadata.as_ref())? })))
+        Ok((
+            number,
+            Arc::new(StoredSchema { id, ..stored(candidate, text, posted.metadata.as_ref())? }),
+        ))
     }
 
     /// It follows soft-deleted versions too, and never replaces a record that only another registry can read.
@@ -301,12 +308,22 @@ impl Deciding<'_> {
     }
 }
 
-fn stored(candidate: &Candidate<'_>, text: &str, metadata: Option<&Metadata>) -> Step<Stored> {
+fn stored(
+    candidate: &Candidate<'_>,
+    text: &str,
+    metadata: Option<&Metadata>,
+) -> Step<StoredSchema> {
     let metadata = metadata.map(Metadata::raw);
     if metadata.as_ref().is_some_and(|it| it.get().len() > SETTING_BYTES_MAX) {
         return Err(too_large("The metadata", SETTING_BYTES_MAX).into());
     }
-    Ok(Stored::new(candidate.format, text.into(), (*candidate.references).into(), metadata, None))
+    Ok(StoredSchema::new(
+        candidate.format,
+        text.into(),
+        (*candidate.references).into(),
+        metadata,
+        None,
+    ))
 }
 
 fn following(number: u32, what: &str) -> Result<u32, ApiError> {

@@ -12,7 +12,7 @@ use imbl::{OrdMap, OrdSet};
 use crate::ids::UsedIds;
 use crate::record::{Key, Record, Skip};
 use crate::settings::{Config, Mode};
-use crate::stored::{LATEST, Stored};
+use crate::stored::{LATEST, StoredSchema};
 use crate::subject::{self, ALL_CONTEXTS};
 
 /// The registry at one offset of `_schemas`. A clone shares its memory with the original.
@@ -45,7 +45,7 @@ pub type Versions = VecDeque<Version>;
 pub struct Version {
     pub number: u32,
     pub is_deleted: bool,
-    pub schema: Arc<Stored>,
+    pub schema: Arc<StoredSchema>,
     pub offset: i64,
     /// Zero if the record has no time.
     pub time_ms: i64,
@@ -62,7 +62,7 @@ impl Version {
 /// The schemas of one context. Soft-deleted versions count everywhere.
 #[derive(Clone, Default)]
 pub struct Context {
-    pub schemas: OrdMap<u32, Arc<Stored>>,
+    pub schemas: OrdMap<u32, Arc<StoredSchema>>,
     /// By the first half of the GUID, in ascending order.
     ids_by_guid: OrdMap<u64, Box<[u32]>>,
     /// The outline and the id of each schema.
@@ -78,12 +78,12 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn with_guid(&self, guid: [u8; 16]) -> impl Iterator<Item = &Arc<Stored>> {
+    pub fn with_guid(&self, guid: [u8; 16]) -> impl Iterator<Item = &Arc<StoredSchema>> {
         let ids = self.ids_by_guid.get(&first_half(guid)).into_iter().flatten();
         ids.map(|id| &self.schemas[id]).filter(move |schema| schema.guid == guid)
     }
 
-    pub fn with_outline(&self, outline: u32) -> impl Iterator<Item = &Arc<Stored>> {
+    pub fn with_outline(&self, outline: u32) -> impl Iterator<Item = &Arc<StoredSchema>> {
         self.outlines.range((outline, 0)..=(outline, u32::MAX)).map(|(_, id)| &self.schemas[id])
     }
 
@@ -124,7 +124,7 @@ impl Table {
     }
 
     /// The schema with this id or GUID in the context of a subject. It allocates nothing.
-    pub fn schema(&self, subject: &str, id: SchemaId) -> Option<&Arc<Stored>> {
+    pub fn schema(&self, subject: &str, id: SchemaId) -> Option<&Arc<StoredSchema>> {
         let context = self.contexts.get(subject::context(subject))?;
         match id {
             SchemaId::Number(id) | SchemaId::OfKey(id) => context.schemas.get(&id),

@@ -9,7 +9,7 @@ use crate::limits::NUMBER_MAX;
 use crate::outline::outline;
 use crate::record::{self, Key, Skip};
 use crate::settings::Config;
-use crate::stored::{LATEST, Stored, heap};
+use crate::stored::{LATEST, StoredSchema, heap};
 use crate::subject::{self, GLOBAL_SCOPE};
 
 /// The memory of a map's entry with so many bytes. Nodes are half full when keys arrive in order, and have parents.
@@ -195,7 +195,7 @@ impl Table {
         self.set_schema(subject, id, oldest.as_ref());
     }
 
-    fn set_schema(&mut self, subject: &str, id: u32, schema: Option<&Arc<Stored>>) {
+    fn set_schema(&mut self, subject: &str, id: u32, schema: Option<&Arc<StoredSchema>>) {
         let context = self.context_mut(subject::context(subject));
         let old = match schema {
             Some(schema) => context.schemas.insert(id, schema.clone()),
@@ -214,7 +214,7 @@ impl Table {
             context.outlines.insert((outline(schema.format, &schema.text), id));
         }
         let bytes =
-            |it: &Arc<Stored>| it.memory_bytes() + entry(8) + entry(16) + entry(24) + heap(4);
+            |it: &Arc<StoredSchema>| it.memory_bytes() + entry(8) + entry(16) + entry(24) + heap(4);
         self.heap_bytes += schema.map_or(0, bytes);
         self.heap_bytes -= old.as_ref().map_or(0, bytes);
         self.schema_count += usize::from(schema.is_some());

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use flowstone_registry::{
-    Access, BATCH_BYTES_MAX, Call, Compiled, Decision, Origin, Question, Situation, Table, Writer,
-    decide, decide_quickly,
+    Access, BATCH_BYTES_MAX, Call, Compiled, Decision, Question, Situation, Table, TopicOrigin,
+    Writer, decide, decide_quickly,
 };
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ pub struct Registry {
     pub table: Table,
     pub compiled: Compiled,
     pub writer: Writer,
-    pub origin: Origin,
+    pub origin: TopicOrigin,
     pub memory_bytes_max: usize,
     /// Such as `Write orders`. `None` allows everything.
     pub permissions: Option<Vec<&'static str>>,
@@ -36,7 +36,7 @@ impl Registry {
             table: Table::default(),
             compiled: Compiled::new(64 << 20),
             writer: Writer::Owner,
-            origin: Origin { identity: 1, is_copy: false },
+            origin: TopicOrigin { identity: 1, is_copy: false },
             memory_bytes_max: 256 << 20,
             permissions: None,
             accepts_unknown_properties: false,

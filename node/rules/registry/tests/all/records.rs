@@ -1,7 +1,7 @@
 //! What the registry writes, and what it makes of the records of other registries.
 
 use flowstone_formats::framing::SchemaId;
-use flowstone_registry::{Compiled, FindingKind, Origin};
+use flowstone_registry::{Compiled, FindingKind, TopicOrigin};
 use serde_json::{Value, json};
 
 use crate::harness::{Registry, avro, plus, referring, schema_key, text};
@@ -63,7 +63,7 @@ fn a_copy_skips_the_ids_that_it_may_have_lost() {
     source.register("s", &avro("a"));
     let next_ids = |source: &Registry, identity| {
         let mut copy = source.fully_compacted();
-        copy.origin = Origin { identity, is_copy: true };
+        copy.origin = TopicOrigin { identity, is_copy: true };
         let first = copy.register("t", &avro("b")).as_u64().unwrap();
         let mut copy = copy.fully_compacted();
         assert_eq!(copy.register("u", &avro("c")), first + 1);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use flowstone_share::{
-    Config, Error, Key, Limits, Log, Operation, ShareStates, StateBatch, Stored, Turn, Update,
+    Config, Error, Key, Limits, Log, Operation, ShareStates, StateBatch, StoredState, Turn, Update,
 };
 use flowstone_types::{Instant, Now, Offset, PartitionId, Timestamp, Uuid};
 use std::time::Duration;
@@ -74,7 +74,7 @@ impl Coordinator {
         act(&mut self.core, &mut Turn { now, config, log: &mut self.log, exists: &|_| exists })
     }
 
-    pub fn ask(&mut self, index: i32, operation: Operation) -> Result<Stored, Error> {
+    pub fn ask(&mut self, index: i32, operation: Operation) -> Result<StoredState, Error> {
         self.turn(|core, turn| core.request(&key(index), operation, turn))
     }
 
@@ -85,7 +85,7 @@ impl Coordinator {
     }
 
     /// The state, without a write.
-    pub fn peek(&mut self, index: i32) -> Result<Stored, Error> {
+    pub fn peek(&mut self, index: i32) -> Result<StoredState, Error> {
         self.ask(index, Operation::Read { leader_epoch: -1 })
     }
 

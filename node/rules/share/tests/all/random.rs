@@ -6,7 +6,7 @@
 use crate::harness::*;
 use flowstone_random::Random;
 use flowstone_share::{
-    Acknowledgements, Ask, Holder, LogBatch, Operation, SharePartition, Stored, Version,
+    Acknowledgements, Ask, Holder, LogBatch, Operation, SharePartition, StoredState, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -163,7 +163,7 @@ impl World {
     fn change_leader(&mut self) {
         self.leader_epoch += 1;
         let read = Operation::Read { leader_epoch: self.leader_epoch };
-        let Stored { start_offset, batches, .. } = self.coordinator.ask(0, read).unwrap();
+        let StoredState { start_offset, batches, .. } = self.coordinator.ask(0, read).unwrap();
         assert!(batches.is_sorted_by(|one, next| one.last_offset < next.first_offset));
         self.leader = SharePartition::load(start_offset, &batches);
         self.locks.clear();

@@ -1,7 +1,7 @@
 //! Gives a reconciliation all uploads, and keeps what a look at their content has shown.
 
 use super::{Catalogue, Entry, MANIFESTS_AT_ONCE, Missing, first_at, unread};
-use crate::reconcile::{Condition, LeaderView, Reconciliation, Stored, reconcile};
+use crate::reconcile::{Condition, LeaderView, Reconciliation, StoredUpload, reconcile};
 use crate::segment::{History, RemoteSegment};
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -55,7 +55,7 @@ impl Catalogue {
         let segments: Vec<_> = self
             .entries
             .iter()
-            .map(|(id, it)| Stored {
+            .map(|(id, it)| StoredUpload {
                 id: *id,
                 summary: it.summary.as_ref(),
                 condition: it.condition(),

@@ -57,7 +57,7 @@ impl MoveDisk {
     /// Does it.
     pub fn run(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
         let scope = self.scope.find(cluster)?;
-        let stored = Stored::of(cluster, self.broker)?;
+        let stored = ReplicaDirs::of(cluster, self.broker)?;
         for dir in self.from.iter().chain([&self.to]) {
             stored.require(dir).map_err(Failure::Usage)?;
         }
@@ -105,7 +105,7 @@ impl DiskMoves {
                 );
                 continue;
             }
-            let stored = Stored::of(cluster, broker)?;
+            let stored = ReplicaDirs::of(cluster, broker)?;
             for (dir, places) in dirs {
                 stored.require(dir).map_err(|why| {
                     Failure::Usage(format!("{why}. With \"any\" in log_dirs, the broker chooses"))
@@ -145,7 +145,7 @@ impl DiskMoves {
     /// Waits until the moves have ended. An error if a replica is then in another directory.
     pub fn wait(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
         loop {
-            let stored = until(cluster.timeout, || Stored::of(cluster, self.broker))?;
+            let stored = until(cluster.timeout, || ReplicaDirs::of(cluster, self.broker))?;
             if !self.places.is_disjoint(&stored.moving) {
                 thread::sleep(POLL_EVERY);
                 continue;
@@ -189,7 +189,7 @@ fn is_not_open_yet(failure: &Failure) -> bool {
 }
 
 /// Where one broker has its replicas.
-struct Stored {
+struct ReplicaDirs {
     broker: i32,
     dirs: Vec<String>,
     /// The log directory of each replica.
@@ -198,7 +198,7 @@ struct Stored {
     moving: BTreeSet<Place>,
 }
 
-impl Stored {
+impl ReplicaDirs {
     fn of(cluster: &mut Cluster, broker: i32) -> Result<Self, Failure> {
         let response =
             cluster.call(broker, |_| DescribeLogDirsRequest::default().with_topics(None))?;

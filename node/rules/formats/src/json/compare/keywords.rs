@@ -55,14 +55,15 @@ const OTHER_ITEMS: [RestNames; 2] = [
 
 /// What an object or a tuple allows beside the members or items that it lists.
 #[derive(Clone, Copy, PartialEq)]
-enum Rest<'a> {
+enum Unlisted<'a> {
     Open,
     Closed,
     Only(Subschema<'a>),
 }
 
-impl<'a> Rest<'a> {
-    fn of(schema: Option<Subschema<'a>>) -> Self {
+impl<'a> Unlisted<'a> {
+    /// What the subschema of a keyword such as `additionalProperties` allows.
+    fn allowed_by(schema: Option<Subschema<'a>>) -> Self {
         match schema.map(|it| (it, it.value().as_bool())) {
             None | Some((_, Some(true))) => Self::Open,
             Some((_, Some(false))) => Self::Closed,
@@ -235,12 +236,12 @@ impl<'a> Comparison<'a> {
                 continue;
             }
             match self.other_property(new, name)? {
-                Rest::Only(rest) if !self.descend(place, property, rest)? => self.differs(
+                Unlisted::Only(rest) if !self.descend(place, property, rest)? => self.differs(
                     place,
                     "PROPERTY_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL",
                     "lacks this property, and its schema for other properties does not cover it",
                 ),
-                Rest::Closed if self.shape(property).class != Class::False => self.differs(
+                Unlisted::Closed if self.shape(property).class != Class::False => self.differs(
                     place,
                     "PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL",
                     "lacks this property, and allows no other properties",
@@ -269,7 +270,7 @@ impl<'a> Comparison<'a> {
     ) -> Compared {
         let place = Place::Member("properties", name);
         let rest = self.other_property(old, name)?;
-        if rest == Rest::Open {
+        if rest == Unlisted::Open {
             let kind = match (is_required, has_default(property)) {
                 _ if self.shape(property).class == Class::Empty => return Ok(()),
                 (true, true) => "REQUIRED_PROPERTY_WITH_DEFAULT_ADDED_TO_OPEN_CONTENT_MODEL",
@@ -283,7 +284,7 @@ impl<'a> Comparison<'a> {
             );
             return Ok(());
         }
-        if let Rest::Only(rest) = rest
+        if let Unlisted::Only(rest) = rest
             && !self.descend(place, rest, property)?
         {
             self.differs(
@@ -303,17 +304,17 @@ impl<'a> Comparison<'a> {
     }
 
     /// What an object allows for a name that is not in its `properties`. An object with patterns is never open.
-    fn other_property(&mut self, object: Subschema<'a>, name: &str) -> Compared<Rest<'a>> {
+    fn other_property(&mut self, object: Subschema<'a>, name: &str) -> Compared<Unlisted<'a>> {
         self.pay(1)?;
         for (pattern, id) in object.patterns() {
             if pattern.is_found(name, &mut self.steps).map_err(|_| TooComplex)? {
-                return Ok(Rest::Only(object.schema.at(*id)));
+                return Ok(Unlisted::Only(object.schema.at(*id)));
             }
         }
         Ok(
             match self.rest(object.get("additionalProperties"), object.get("unevaluatedProperties"))
             {
-                Rest::Open if !object.patterns().is_empty() => Rest::Closed,
+                Unlisted::Open if !object.patterns().is_empty() => Unlisted::Closed,
                 rest => rest,
             },
         )
@@ -323,9 +324,11 @@ impl<'a> Comparison<'a> {
         &mut self,
         additional: Option<Subschema<'a>>,
         unevaluated: Option<Subschema<'a>>,
-    ) -> Rest<'a> {
-        match Rest::of(additional) {
-            Rest::Open => Rest::of(unevaluated.filter(|it| self.shape(*it).class != Class::Empty)),
+    ) -> Unlisted<'a> {
+        match Unlisted::allowed_by(additional) {
+            Unlisted::Open => {
+                Unlisted::allowed_by(unevaluated.filter(|it| self.shape(*it).class != Class::Empty))
+            }
             rest => rest,
         }
     }
@@ -338,18 +341,21 @@ impl<'a> Comparison<'a> {
         new: Subschema<'a>,
     ) -> Compared {
         let unevaluated = [old, new].map(|it| it.get(names[1].0));
-        let mut rests = [additional.map(Rest::of), unevaluated.map(|it| self.rest(None, it))];
+        let mut rests =
+            [additional.map(Unlisted::allowed_by), unevaluated.map(|it| self.rest(None, it))];
         // There, even an `unevaluated*` that allows everything is narrower than none.
-        if let ([None, Some(added)], Rest::Open) = (unevaluated, rests[1][1]) {
-            rests[1][1] = Rest::Only(added);
+        if let ([None, Some(added)], Unlisted::Open) = (unevaluated, rests[1][1]) {
+            rests[1][1] = Unlisted::Only(added);
         }
         for ((keyword, removed, narrowed), rests) in names.into_iter().zip(rests) {
             let place = Place::Keyword(keyword);
             match rests {
-                [Rest::Closed, _] | [_, Rest::Open] => {}
-                [_, Rest::Closed] => self.differs(place, removed, "allows only what it lists"),
-                [Rest::Open, _] => self.differs(place, narrowed, "restricts what it does not list"),
-                [Rest::Only(old), Rest::Only(new)] => drop(self.descend(place, old, new)?),
+                [Unlisted::Closed, _] | [_, Unlisted::Open] => {}
+                [_, Unlisted::Closed] => self.differs(place, removed, "allows only what it lists"),
+                [Unlisted::Open, _] => {
+                    self.differs(place, narrowed, "restricts what it does not list");
+                }
+                [Unlisted::Only(old), Unlisted::Only(new)] => drop(self.descend(place, old, new)?),
             }
         }
         Ok(())
@@ -419,19 +425,29 @@ impl<'a> Comparison<'a> {
                     self.descend(place, old, new)?;
                     continue;
                 }
-                (Some(old), None, _, Rest::Only(rest)) if !self.descend(place, old, rest)? => (
-                    "ITEM_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL",
-                    "lacks this item, and its schema for other items does not cover it",
-                ),
-                (Some(old), None, _, Rest::Closed) if self.shape(old).class != Class::False => (
-                    "ITEM_REMOVED_FROM_CLOSED_CONTENT_MODEL",
-                    "lacks this item, and allows no other items",
-                ),
-                (None, Some(new), Rest::Only(rest), _) if !self.descend(place, rest, new)? => (
-                    "ITEM_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL",
-                    "adds an item that is narrower than the writer's schema for other items",
-                ),
-                (None, Some(new), Rest::Open, _) if self.shape(new).class != Class::Empty => (
+                (Some(old), None, _, Unlisted::Only(rest))
+                    if !self.descend(place, old, rest)? =>
+                {
+                    (
+                        "ITEM_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL",
+                        "lacks this item, and its schema for other items does not cover it",
+                    )
+                }
+                (Some(old), None, _, Unlisted::Closed) if self.shape(old).class != Class::False => {
+                    (
+                        "ITEM_REMOVED_FROM_CLOSED_CONTENT_MODEL",
+                        "lacks this item, and allows no other items",
+                    )
+                }
+                (None, Some(new), Unlisted::Only(rest), _)
+                    if !self.descend(place, rest, new)? =>
+                {
+                    (
+                        "ITEM_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL",
+                        "adds an item that is narrower than the writer's schema for other items",
+                    )
+                }
+                (None, Some(new), Unlisted::Open, _) if self.shape(new).class != Class::Empty => (
                     "ITEM_ADDED_TO_OPEN_CONTENT_MODEL",
                     "adds an item, for which the writer's open tuple allows any value",
                 ),
