@@ -37,11 +37,12 @@ use flowstone_types::{NodeId, Offset};
 use thiserror::Error;
 use tracing::{info, warn};
 
-use crate::cleaning::{Stop, substitute};
+use crate::cleaning::Stop;
 use crate::damage::Outcome;
 use crate::error::{ReadError, StorageError};
 use crate::log::{Inner, Log};
 use crate::shortened::indexed_end;
+use rewrite::Substitutes;
 
 pub use sources::Sources;
 
@@ -116,46 +117,17 @@ impl<S: Sources> Repair<'_, S> {
     /// Repairs as many holes as possible. Returns the reason for the first hole that stays.
     async fn run(&mut self) -> Result<(), Unrepaired> {
         let log = self.log;
-        let span = self.span;
-        let mut substitutes = Vec::new();
-        let indexed = indexed_end(&log.path(), span.segment.base).await?;
-        let lost_from = match log.shard.file(log, span.segment.base, false).await {
-            Ok(file) => self.mend_holes(&file, &indexed, &mut substitutes).await?,
+        let base = self.span.segment.base;
+        let mut substitutes = Substitutes::default();
+        let indexed = indexed_end(&log.path(), base).await?;
+        let lost_end = match log.shard.file(log, base, false).await {
+            Ok(file) => self.mend_holes(&file, indexed, &mut substitutes).await?,
             Err(error) if ReadError::from(error.clone()).is_missing_file() => {
-                Some((0, span.segment.base))
+                Some(Hole::lost_end(0, base..self.span.end, indexed))
             }
             Err(error) => return Err(error.into()),
         };
-        let mut mended: Vec<_> =
-            substitutes.iter().map(|(it, from)| (it.offsets.clone(), *from)).collect();
-        let mut lost_end = lost_from.map(|(at, next)| Hole::lost_end(at, next..span.end, indexed));
-        let mut bytes = span.segment.bytes;
-        if let Some(hole) = &mut lost_end {
-            let offsets = hole.offsets.clone();
-            self.note_unreadable(&offsets);
-            // Fetch the first batches before anything is written. That usually shows whether any
-            // replica has the lost records.
-            let first = self.step_of(hole).await?;
-            mended.push((offsets, first.1));
-            substitutes.push(first);
-            bytes = bytes.max(indexed.position).max(hole.position);
-        }
-        if substitutes.is_empty() {
-            return Ok(());
-        }
-        let mut found = substitutes.into_iter();
-        let next = async || {
-            let next = match (found.next(), &mut lost_end) {
-                (None, Some(hole)) if !hole.offsets.is_empty() => Some(self.step_of(hole).await?),
-                (found, _) => found,
-            };
-            Ok::<_, Unrepaired>(next.map(|(substitute, _)| substitute))
-        };
-        substitute(log, (span, bytes), next).await?;
-        for (offsets, from) in mended {
-            self.count(&offsets, from);
-        }
-        Ok(())
+        self.rewrite(substitutes, lost_end, indexed).await
     }
 
     fn note_unreadable(&mut self, offsets: &Range<Offset>) {

@@ -2,79 +2,69 @@
 
 use bytes::Bytes;
 use flowstone_log::Activity;
-use flowstone_log::repair::{Hole, IndexedEnd, Mend, Survey, Surveyed, Unfit};
+use flowstone_log::repair::{Hole, IndexedEnd, Mend};
 use flowstone_runtime::{File, OpenOptions, PAGE_BYTES};
-use flowstone_types::{NodeId, Offset};
+use flowstone_types::NodeId;
 
+use super::rewrite::Substitutes;
 use super::{Repair, Sources, Unrepaired};
 use crate::cleaning::{Stop, Substitute};
 use crate::error::{Action, StorageError};
 
 impl<S: Sources> Repair<'_, S> {
-    /// Overwrites the damaged ranges (*holes*) that can be repaired in place, and adds the others
-    /// to `substitutes`. If the segment's end is lost, returns the position and the offset at which
-    /// the loss begins.
+    /// Overwrites the holes that can be repaired in place, and adds the batches for the others to
+    /// `substitutes`. Returns the segment's lost end, if it has one. If a hole stays, the later ones
+    /// are still mended, and the error is that of the first.
     pub(super) async fn mend_holes(
         &mut self,
         file: &File,
-        indexed: &IndexedEnd,
-        substitutes: &mut Vec<(Substitute, NodeId)>,
-    ) -> Result<Option<(u64, Offset)>, Unrepaired> {
-        let log = self.log;
-        let mut survey = Survey::new(self.span, self.bytes_max);
-        let mut window = Bytes::new();
+        indexed: IndexedEnd,
+        substitutes: &mut Substitutes,
+    ) -> Result<Option<Hole>, Unrepaired> {
+        let mut search = self.search(file, indexed);
         let mut first_error = None;
-        let mut held_bytes = 0;
-        let lost_from = loop {
-            let began = survey.position();
-            let surveyed = survey.feed(&window, &log.state.borrow().core.epochs);
-            let position = survey.position();
-            let next = survey.next_offset();
-            let hole = match surveyed {
-                Ok(Surveyed::More(bytes)) => {
-                    window = self.read(file, position, bytes).await?;
-                    continue;
-                }
-                Ok(Surveyed::Hole(hole))
-                    if hole.is_readable || hole.bytes.len() <= self.bytes_max =>
-                {
-                    hole
-                }
-                Ok(Surveyed::Hole(hole)) => break Some((hole.position, hole.offsets.start)),
-                Ok(Surveyed::End) if !indexed.shows_loss(position, &(next..self.span.end)) => {
-                    break None;
-                }
-                Ok(Surveyed::End) | Err(Unfit::TooLarge(_)) => break Some((position, next)),
-                Err(unfit) => return Err(unfit.into()),
-            };
-            window = window.slice((hole.end() - began) as usize..);
-            let stays = match self.find_stand_in(&hole).await {
-                Ok((Mend::Restore(batches), from)) => {
-                    self.restore(&hole, batches, from).await?;
-                    continue;
-                }
-                Ok((Mend::Substitute { batches, compacted_below }, from)) => {
-                    held_bytes += batches.len();
-                    let positions = hole.position..hole.end();
-                    let offsets = hole.offsets.clone();
-                    let fits = held_bytes <= self.bytes_max;
-                    let found = (Substitute { positions, offsets, batches, compacted_below }, from);
-                    substitutes.extend(fits.then_some(found));
-                    (!fits).then_some(Unfit::TooLarge(self.bytes_max).into())
-                }
+        while let Some(hole) = self.next_hole(&mut search).await? {
+            match self.mend(&hole, substitutes).await {
+                Ok(()) => {}
                 Err(why @ Unrepaired::Stopped(_)) => return Err(why),
-                // The file may end within a batch.
-                Err(_) if !hole.is_readable && hole.end() == self.span.segment.bytes => {
-                    break Some((hole.position, hole.offsets.start));
+                Err(Unrepaired::NoCopy(_)) if self.may_be_cut_batch(&hole) => {
+                    search.note_lost_end(hole.position, hole.offsets.start);
+                    break;
                 }
-                Err(why) => Some(why),
-            };
-            first_error = first_error.or(stays);
-            if !hole.is_readable {
-                self.note_unreadable(&hole.offsets);
+                Err(why) => {
+                    self.note_still_damaged(&hole);
+                    first_error.get_or_insert(why);
+                }
             }
-        };
-        first_error.map_or(Ok(lost_from), Err)
+        }
+        first_error.map_or(Ok(search.lost_end), Err)
+    }
+
+    /// Fetches the batches for one hole. Writes them in place, or adds them to `substitutes`.
+    async fn mend(&mut self, hole: &Hole, substitutes: &mut Substitutes) -> Result<(), Unrepaired> {
+        let (mend, from) = self.find_stand_in(hole).await?;
+        match mend {
+            Mend::Restore(batches) => self.restore(hole, batches, from).await?,
+            Mend::Substitute { batches, compacted_below } => {
+                let positions = hole.position..hole.end();
+                let offsets = hole.offsets.clone();
+                let substitute = Substitute { positions, offsets, batches, compacted_below };
+                substitutes.add(substitute, from, self.bytes_max)?;
+                self.note_still_damaged(hole); // Until the new segment is in place.
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the hole may be the start of a batch within which the file ends.
+    fn may_be_cut_batch(&self, hole: &Hole) -> bool {
+        !hole.is_readable && hole.end() == self.span.segment.bytes
+    }
+
+    fn note_still_damaged(&mut self, hole: &Hole) {
+        if !hole.is_readable {
+            self.note_unreadable(&hole.offsets);
+        }
     }
 
     /// Writes the hole's original batches over the pages that differ from them.

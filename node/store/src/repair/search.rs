@@ -1,21 +1,79 @@
 //! Reads a damaged segment from front to back, to find its holes and its lost end.
 
 use bytes::Bytes;
+use flowstone_log::repair::{Hole, IndexedEnd, Survey, Surveyed, Unfit};
 use flowstone_log::scheduling::Class;
 use flowstone_runtime::{Buffer, File, PAGE_BYTES};
+use flowstone_types::Offset;
 
-use super::{Repair, Sources};
+use super::{Repair, Sources, Unrepaired};
 use crate::cleaning::Stop;
 use crate::error::{Action, StorageError};
 
+/// A search for the holes of one segment.
+pub(super) struct Search<'a> {
+    file: &'a File,
+    indexed: IndexedEnd,
+    survey: Survey,
+    /// The bytes that were read, from the survey's position on.
+    window: Bytes,
+    /// The base offset of the next segment.
+    end: Offset,
+    /// The segment's lost end, once the search has ended at one.
+    pub lost_end: Option<Hole>,
+}
+
+impl Search<'_> {
+    /// Notes that the segment is lost from this position and offset on.
+    pub fn note_lost_end(&mut self, position: u64, offset: Offset) {
+        self.lost_end = Some(Hole::lost_end(position, offset..self.end, self.indexed));
+    }
+}
+
 impl<S: Sources> Repair<'_, S> {
-    /// At least `bytes` of the segment from `position` on. Zeros stand for the pages that the disk cannot read.
-    pub(super) async fn read(
+    /// Begins a search at the start of the segment's `file`.
+    pub(super) fn search<'a>(&self, file: &'a File, indexed: IndexedEnd) -> Search<'a> {
+        let survey = Survey::new(self.span, self.bytes_max);
+        Search { file, indexed, survey, window: Bytes::new(), end: self.span.end, lost_end: None }
+    }
+
+    /// Finds the next hole. `None` at the segment's end, or at the start of its lost end.
+    pub(super) async fn next_hole(
         &self,
-        file: &File,
-        position: u64,
-        bytes: usize,
-    ) -> Result<Bytes, Stop> {
+        search: &mut Search<'_>,
+    ) -> Result<Option<Hole>, Unrepaired> {
+        loop {
+            let began = search.survey.position();
+            let surveyed = search.survey.feed(&search.window, &self.log.state.borrow().core.epochs);
+            let position = search.survey.position();
+            let next = search.survey.next_offset();
+            match surveyed {
+                Ok(Surveyed::More(bytes)) => {
+                    search.window = self.read(search.file, position, bytes).await?;
+                    continue;
+                }
+                Ok(Surveyed::Hole(hole))
+                    if hole.is_readable || hole.bytes.len() <= self.bytes_max =>
+                {
+                    search.window = search.window.slice((hole.end() - began) as usize..);
+                    return Ok(Some(hole));
+                }
+                // A hole that is too large for the memory begins the lost end.
+                Ok(Surveyed::Hole(hole)) => search.note_lost_end(hole.position, hole.offsets.start),
+                Err(Unfit::TooLarge(_)) => search.note_lost_end(position, next),
+                Ok(Surveyed::End) => {
+                    if search.indexed.shows_loss(position, &(next..search.end)) {
+                        search.note_lost_end(position, next);
+                    }
+                }
+                Err(unfit) => return Err(unfit.into()),
+            }
+            return Ok(None);
+        }
+    }
+
+    /// At least `bytes` of the segment from `position` on. Zeros stand for the pages that the disk cannot read.
+    async fn read(&self, file: &File, position: u64, bytes: usize) -> Result<Bytes, Stop> {
         let skip = position as usize % PAGE_BYTES;
         let page = position - skip as u64;
         let len = (skip + bytes).max(self.log.log_dir().drive().step_bytes());
