@@ -115,6 +115,10 @@ impl Log {
     /// Takes the log out of its store. [`Log::may_detach`] must allow it.
     pub fn detach(self) -> DetachedLog {
         assert!(self.may_detach(), "a log is detached only at rest");
+        assert!(
+            !self.0.committer().journal.refers_to(&self.0),
+            "a log leaves the journal before it leaves its shard"
+        );
         let shard = self.0.shard.clone();
         self.0.committer().journal.segments_removed(); // Its old frames must not outlast retention on the other shard.
         shard.logs.borrow_mut().remove(&self.0.id);

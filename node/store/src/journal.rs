@@ -245,6 +245,11 @@ impl Journal {
         self.release_while(names, is_wanted).await
     }
 
+    /// Whether a replay may find records of this log.
+    pub fn refers_to(&self, log: &Inner) -> bool {
+        self.books.borrow().files.iter().any(|file| file.oldest_segments.contains_key(&log.id))
+    }
+
     /// Notes that a closed log is being deleted.
     pub fn deleted(&self, log: &Inner) {
         let mut books = self.books.borrow_mut();
@@ -352,6 +357,7 @@ impl Journal {
 
     /// Appends a frame of one page to a file that the caller has locked. Returns whether the frame is durable.
     async fn append_page(&self, at: usize, frame: impl FnOnce(Stamp) -> Bytes) -> bool {
+        assert!(!self.books.borrow().appends.are_in_file(at), "only appends overlap in a file");
         let (file, position, stamp) = match self.books.borrow_mut().files.get_mut(at) {
             Some(file) if !file.is_torn => {
                 file.used = file.used.max(file.position + PAGE_BYTES as u64);
@@ -464,6 +470,8 @@ impl Journal {
         let generation = begin(file).await?;
         let Books { files, deleted, .. } = &mut *self.books.borrow_mut();
         if let Some(file) = files.get_mut(at) {
+            assert!(file.emptying, "a file is emptied before it is used again");
+            assert!(file.appends == 0, "a file is used again only after its appends");
             file.logs.clear();
             file.oldest_segments.clear();
             file.new_logs.clear();

@@ -152,7 +152,8 @@ impl Inner {
             wanted_until,
         });
         cache.memory += piece.memory();
-        cache.pieces.insert(key, Rc::clone(&piece));
+        let replaced = cache.pieces.insert(key, Rc::clone(&piece));
+        assert!(replaced.is_none(), "pieces do not overlap");
         drop(cache);
         spawn(Rc::clone(self).read_piece(Rc::clone(&piece), need));
         piece

@@ -82,6 +82,7 @@ impl Reserve {
         self.state().borrowers += 1;
         let loan = AtEnd(self, |state| state.borrowers -= 1);
         self.wait_while(|state| state.takers > 0 || state.is_being_filled).await;
+        assert!(self.state().takers == 0, "no step takes space while the reserve is lent");
         self.state().content = Content::Short;
         loan
     }

@@ -187,6 +187,7 @@ impl Inner {
 
     /// Notes that `run` has the first `count` batches that wait.
     fn note_built(&self, state: &mut State, run: &Run, count: usize) {
+        assert!(run.start == state.writer.built, "pages are built in the order of the log");
         state.pending.drain(..count);
         // Batches that were queued before the disk became full no longer count in `room_waiting`,
         // because `trouble` has released their bytes.
@@ -250,6 +251,7 @@ impl Inner {
     }
 
     async fn write_built(&self, reach: Reach) -> Result<(), StorageError> {
+        assert!(self.tasks.has(Activity::Write), "a log has one write at a time");
         // Write only the runs that are built now. Later ones gather until they fill a large write.
         let end = self.state.borrow().writer.built;
         loop {

@@ -391,7 +391,8 @@ impl ProducerState {
         producer.coordinator_epoch = marker.coordinator_epoch;
         producer.last_marker = Some((base_offset, header.max_timestamp));
         let first = producer.transaction.take()?;
-        self.open.remove(&(first, header.producer_id.0));
+        let was_listed = self.open.remove(&(first, header.producer_id.0));
+        assert!(was_listed, "each open transaction is listed by its first offset");
         let last_stable = self.open.first().map_or(base_offset.plus(1), |(first, _)| *first);
         (!marker.is_commit).then_some(AbortedTransaction {
             producer: header.producer_id,

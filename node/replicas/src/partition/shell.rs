@@ -209,6 +209,7 @@ impl Shell {
     ) -> T {
         let mut replica = self.replica.borrow_mut();
         let mut effects = self.effects.borrow_mut();
+        assert!(effects.is_empty(), "the effects of an input are taken before the next input");
         let answer = input(&mut replica, &mut effects);
         let changes = replica.take_changes();
         if !effects.is_empty() || !changes.is_empty() {
@@ -314,6 +315,7 @@ impl Shell {
 
     /// Appends batches that this follower has fetched from the leader.
     fn copy(&self, leader_epoch: LeaderEpoch, records: Bytes) {
+        assert!(!self.holds_inputs(), "a follower appends nothing during disk work");
         let Some(log) = self.log() else { return };
         match log.append_as_follower(records, leader_epoch, wall_clock()) {
             Ok(copied) => {

@@ -77,6 +77,10 @@ impl Pacing {
 
     /// A request is sent.
     pub const fn sent(&mut self) {
+        assert!(
+            (self.in_flight as usize) < FETCHES_IN_FLIGHT_MAX,
+            "the fetches in flight are limited"
+        );
         self.in_flight = self.in_flight + 1;
         self.is_polling = true;
         self.pause = None;

@@ -294,6 +294,7 @@ impl<A, W> Replica<A, W> {
             return self.skip_to(answer.log_start, effects);
         }
         if self.may_lack_tombstones(asked.leader, answer) {
+            assert!(end < answer.high_watermark, "only a log that is behind its leader is emptied");
             return self.copy_again(WhyCopyAgain::MayLackTombstones, effects);
         }
         if let Some(state) = self.continue_from(asked.leader, answer) {
@@ -514,6 +515,7 @@ impl<A, W> Replica<A, W> {
     }
 
     fn truncate(&mut self, to: Offset, effects: &mut Vec<Effect<A, W>>) {
+        assert!(to <= self.log.end, "a truncation does not extend the log");
         let loses_copies =
             self.rules.is_rewritten && to < self.high_watermark && self.log.start > Offset::ZERO;
         if loses_copies || to < self.compacted.below {
@@ -583,6 +585,11 @@ impl<A, W> Replica<A, W> {
     }
 
     fn set_high_watermark(&mut self, to: Offset, effects: &mut Vec<Effect<A, W>>) {
+        assert!(self.log.durable <= self.log.end, "only appended records are durable");
+        assert!(
+            to <= self.log.durable,
+            "a follower's high watermark stays within its durable records"
+        );
         self.high_watermark = to;
         effects.push(Effect::HighWatermark(to));
         self.waits.ring(On::HighWatermark, effects);

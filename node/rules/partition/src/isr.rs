@@ -163,6 +163,10 @@ impl Isr {
         assert!(self.is_settled(), "one change at a time");
         let mut wished = request.isr.iter().map(|member| member.node);
         let adds = wished.find(|node| !self.committed.contains(node));
+        assert!(
+            wished.all(|node| self.committed.contains(&node)),
+            "a change adds at most one replica"
+        );
         self.change = Change::UnderWay { request, adds, again: None };
     }
 

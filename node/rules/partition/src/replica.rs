@@ -223,6 +223,7 @@ impl<A, W> Replica<A, W> {
         let steps_down = leader.step_down.is_some();
         let committed = leader.committed_end(&self.log, &self.rules, self.now);
         if let Some(committed) = committed.filter(|end| *end > self.high_watermark) {
+            assert!(committed <= self.log.durable, "a leader commits only its durable records");
             self.high_watermark = committed;
             effects.push(Effect::HighWatermark(committed));
             self.waits.committed.release(committed, effects);

@@ -194,6 +194,7 @@ impl<A> Acknowledgements<A> {
         if now < self.earliest {
             return;
         }
+        assert!(self.earliest <= self.next_deadline(), "no deadline is before the earliest one");
         // Most producers have the same timeout, so the oldest requests expire first. The others stay in their places.
         while let Some((_, _, ack)) = self.waiting.pop_front_if(|(_, deadline, _)| *deadline <= now)
         {
@@ -226,6 +227,10 @@ impl<W> Bell<W> {
 
     fn wait(&mut self, number: u64, deadline: Instant, wake: W) {
         self.earliest = self.earliest.min(deadline);
+        assert!(
+            self.waiting.back().is_none_or(|(last, ..)| *last < number),
+            "wake-ups are sorted by number"
+        );
         self.waiting.push_back((number, deadline, Some(wake)));
     }
 

@@ -316,6 +316,7 @@ async fn park(
     let mut buffer = Buffer::with_capacity(size);
     spilled.read(&mut buffer).await?;
     buffer.extend_from_slice(&piece);
+    assert!(buffer.len() <= size, "all bytes of a frame count in a memory pool");
     receives.set(0);
     Ok((buffer, size))
 }

@@ -12,7 +12,7 @@
 
 use super::parking::must_park;
 use super::spill::{BLOCK_BYTES, Spill, Spilled, in_time};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use crc_fast::crc32_iscsi;
 use flowstone_base::budget::{Budget, Held};
 use flowstone_base::node::Node;
@@ -87,7 +87,8 @@ pub struct LinkWait(RefCell<Option<(Held, Instant)>>);
 impl LinkWait {
     /// Notes that a send begins, and holds its memory.
     pub fn begin(&self, memory: Held, now: Instant) {
-        *self.0.borrow_mut() = Some((memory, now));
+        let before = self.0.replace(Some((memory, now)));
+        assert!(before.is_none(), "a connection has one send at a time");
     }
 
     /// Notes that the send has ended or was interrupted, and returns its memory.
@@ -164,6 +165,7 @@ impl<'a> ParkedResponse<'a> {
         origins: &[ReadOrigin],
         locate: &impl Fn(PartitionId, Offset) -> Locating,
     ) {
+        let unsent_bytes = length(&rest.encrypted) + length(&rest.plain);
         self.pieces.extend(Piece::encrypted(&rest.encrypted));
         let mut at = total - length(&rest.plain);
         let mut parts = VecDeque::from(rest.plain);
@@ -193,6 +195,8 @@ impl<'a> ParkedResponse<'a> {
             }
         }
         self.push_spilled(&mut parts, total - at).await;
+        let parked_bytes: usize = self.pieces.iter().map(|piece| piece.bytes).sum();
+        assert_eq!(parked_bytes, unsent_bytes, "the pieces have all unsent bytes of the response");
         self.spill_memory().await;
     }
 
@@ -230,7 +234,10 @@ impl<'a> ParkedResponse<'a> {
     /// Sends the first piece. Returns `false` if the send was interrupted.
     async fn send_first(&mut self, memory: Held) -> io::Result<(bool, Held)> {
         let mut piece = self.pieces.pop_front().expect("a piece is left");
-        let parts = vec![piece.read().await?.slice(piece.sent..)];
+        let mut bytes = piece.read().await?;
+        assert_eq!(bytes.len(), piece.bytes, "a piece is read whole");
+        bytes.advance(piece.sent);
+        let parts = vec![bytes];
         let (result, memory) = if piece.is_encrypted {
             self.on_link(memory, self.socket.send_encrypted(parts)).await
         } else {

@@ -318,7 +318,8 @@ impl Batch {
                 }
                 self.origins = origins;
                 self.add_parts(parts);
-                // A fetch is handled after all replies before it are sent, so no other fetch is in this batch.
+                // A fetch is handled after all replies before it are sent.
+                assert!(self.memory.is_none(), "a send has at most one fetch response");
                 self.memory = Some(memory);
             }
             Reply::Nothing => {}

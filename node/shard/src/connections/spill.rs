@@ -87,6 +87,11 @@ impl Spill {
 
     /// Appends `bytes` to `to`. After false, `to` has its earlier bytes, and must get no more.
     pub async fn append(&self, to: &mut Spilled, mut bytes: Bytes) -> bool {
+        assert_eq!(
+            to.blocks.len(),
+            to.bytes.div_ceil(BLOCK_BYTES),
+            "nothing is appended after a refusal"
+        );
         let mut end = to.bytes;
         while !bytes.is_empty() {
             let used = end % BLOCK_BYTES;

@@ -100,6 +100,8 @@ impl<'a> Pass<'a> {
         let (rules, checkpoint) = begin(log, &due);
         let mut left = &due.backlog.spans[..];
         let cleanable = left.last().expect("a log that is due has segments").end;
+        assert!(cleanable <= log.state.borrow().committed(), "a pass reads only committed records");
+        assert!(cleanable <= log.state.borrow().writer.base, "a pass reads only sealed segments");
         // A `*.cleaned` file of an earlier pass would make a start abandon the swaps of this one.
         discard(&log.path()).await?;
 

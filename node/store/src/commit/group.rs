@@ -101,6 +101,7 @@ impl Committer {
     pub(super) fn build(route: Route, logs: &mut Vec<Rc<Inner>>, members: &mut Vec<Member>) {
         for Member { log, .. } in &*members {
             let group = &mut log.state.borrow_mut().group;
+            assert!(group.guard.is_some(), "a log keeps its commit activity during a preparation");
             group.preparation = None;
             group.route = Some(route);
         }
@@ -181,7 +182,8 @@ impl Committer {
         let is_alone = queue.running_groups.get() == 1;
         let is_busy = self.segments_overlapped.replace(!is_alone) || !is_alone;
         let overlaps = is_busy && queue.overlaps();
-        let commit = |Member { log, run, .. }| async move {
+        let commit = |Member { log, run, missing, .. }| async move {
+            assert!(missing == Missing::Nothing, "an early copy goes only to the journal");
             let mut bytes = run.map_or(0, |run| run.len());
             if bytes == 0 && !is_due(&log) {
                 return Written { log, bytes, is_flushed: None };
@@ -256,6 +258,7 @@ impl Committer {
     }
 
     async fn append(&self, pieces: &[Piece], turn: &mut Option<Permit>) -> io::Result<bool> {
+        assert!(turn.is_some(), "only the lane with the turn places frames");
         let Some(mut append) = self.journal.place(pieces).await else { return Ok(false) };
         let overlap = &self.to_journal.overlap;
         let began = turn_began();
@@ -283,6 +286,7 @@ impl Committer {
     /// Ends a log's part in a group, or its preparation. `bytes` is the size of that part.
     pub(super) fn end(&self, log: &Rc<Inner>, route: Route, bytes: usize) {
         let mut state = log.state.borrow_mut();
+        assert!(state.group.parts > 0, "each part of a log in a commit ends once");
         state.group.parts -= 1;
         let is_last = state.group.parts == 0;
         if is_last {

@@ -175,6 +175,7 @@ impl LogDir {
         };
         let result = self.write_checkpoint(files).await;
         let mut table = self.checkpoints();
+        assert!(table.writing, "one task at a time writes the checkpoints");
         table.writing = false;
         if let Err(error) = &result {
             table.dirty = ALL;

@@ -36,12 +36,21 @@ pub(super) struct Appends {
     is_watched: bool,
 }
 
+impl Appends {
+    /// Whether appends to the file with this index are in flight.
+    pub fn are_in_file(&self, at: usize) -> bool {
+        self.lock.is_some() && self.file.0 == at
+    }
+}
+
 /// Frames that have their place in a file.
 pub(crate) struct Append {
     /// Whether no other append was in flight when this one was placed.
     pub is_alone: bool,
     pub bytes: usize,
     number: u64,
+    /// The `generation` of the file's use.
+    generation: u64,
     /// How many frames the file has, including those of this append.
     frames: u64,
     file: File,
@@ -63,6 +72,7 @@ impl Journal {
         let (at, is_alone, failed) = {
             let Books { files, current, appends, .. } = &mut *self.books.borrow_mut();
             let file = &mut files[*current];
+            assert!(!file.emptying, "a file that is being emptied takes no frames");
             file.appends += 1;
             // The oldest segment is noted for every log, because any topic can become a compacted
             // one.
@@ -72,7 +82,7 @@ impl Journal {
                     file.new_logs.insert(log.id);
                 }
             }
-            let joins = appends.lock.is_some() && appends.file.0 == *current;
+            let joins = appends.are_in_file(*current);
             (*current, !joins || !file.marks.is_empty(), appends.failed)
         };
         let lock = if is_alone { Some(self.lock_for_appends(at).await) } else { None };
@@ -83,6 +93,13 @@ impl Journal {
             self.changed.notify_all();
             return None;
         }
+        assert!(
+            appends.ended == appends.placed || appends.file == (at, file.generation),
+            "the appends in flight are in one file"
+        );
+        assert!(appends.lock.is_some() != lock.is_some(), "the appends in flight share one lock");
+        assert!(!file.is_torn, "no frame follows a failed append");
+        assert!(file.settled > 0, "the first frame of a use is durable before the next one");
         let mut parts = Vec::with_capacity(pieces.len() + 1);
         let generation = file.generation;
         let settled = file.settled;
@@ -102,7 +119,7 @@ impl Journal {
         appends.lock = appends.lock.take().or(lock);
         let frames = file.frames;
         let file = file.file.clone();
-        Some(Append { is_alone, bytes, number, frames, file, position, parts })
+        Some(Append { is_alone, bytes, number, generation, frames, file, position, parts })
     }
 
     /// Waits for the appends in flight, and then for the lock of a file.
@@ -135,6 +152,8 @@ impl Journal {
         let Books { files, appends, appended_bytes, closed, .. } = &mut *books;
         let at = appends.file.0;
         let file = &mut files[at];
+        assert!(file.generation == append.generation, "the appends in flight are in one file");
+        assert!(appends.lock.is_some(), "the appends in flight hold their file's lock");
         *appended_bytes += append.bytes as u64;
         file.appends -= 1;
         appends.ended += 1;

@@ -141,6 +141,7 @@ pub(super) fn frame(
 
 /// Writes the heads of a frame and its small runs into an empty buffer.
 fn write_head(pieces: &[Piece], layout: &Layout, stamp: Stamp, head: &mut Buffer) {
+    assert!(stamp.settled <= stamp.number, "a frame counts only earlier frames as durable");
     let Layout { heads, copied, padded, all } = *layout;
     head.extend_with_zeros(FRAME_HEAD_BYTES);
     let mut copied_at = heads;

@@ -191,6 +191,7 @@ impl Books {
             self.files.push(made);
             return None;
         };
+        assert!(old.logs.is_empty(), "a file that has given its space back has no batches");
         let writing = old.writing.clone(); // A task may still wait for it.
         Some(std::mem::replace(old, JournalFile { writing, ..made }).path)
     }

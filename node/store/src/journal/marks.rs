@@ -22,6 +22,10 @@ const EXTENSION_BYTES_MAX: u64 = 1 << 20;
 impl Journal {
     /// Returns once a replay brings nothing of this log back. All that it has journaled is flushed, and it has no commits.
     pub async fn cut(self: &Rc<Self>, log: &Inner) -> Result<(), StorageError> {
+        assert!(log.is_suspended(), "a log has no commits during its cut");
+        let journaled = log.state.borrow().ends.journaled();
+        let flushed = log.state.borrow().ends.flushed();
+        assert!(journaled <= flushed, "journaled records are flushed before their cut");
         self.mark(log, Mark::Cut, |file| file.oldest_segments.contains_key(&log.id)).await;
         self.records_cut();
         self.release(log).await // A file that has taken no cut is emptied.
@@ -29,6 +33,7 @@ impl Journal {
 
     /// Keeps a replay from creating the directory of a closed log again. A deletion frees space, so it goes on if that fails.
     pub async fn keep_deleted(self: &Rc<Self>, log: &Inner) {
+        assert!(log.is_closed(), "a log is closed before its deletion is marked");
         let would_create = |file: &JournalFile| file.new_logs.contains(&log.id);
         self.mark(log, Mark::Deleted, would_create).await;
         if self.books.borrow().files.iter().any(would_create) {

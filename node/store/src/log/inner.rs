@@ -118,6 +118,7 @@ impl Inner {
 
     /// Queues a batch, whose offsets are assigned, for the next group.
     pub fn enqueue(&self, state: &mut State, batch: Waiting) {
+        assert!(!state.truncations.is_cutting(), "a log takes no batch during a truncation");
         let base = batch.base;
         let records = batch.last.0 - batch.base.0 + 1;
         self.count_traffic(LogTraffic { operations: 1, bytes: batch.bytes.len() as u64 });

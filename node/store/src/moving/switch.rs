@@ -153,6 +153,10 @@ async fn change_names(
 
 /// Has the log use its files at `path`. They are flushed, and end with their batches.
 fn go_on_in(log: &Rc<Inner>, to: usize, path: &Path) {
+    assert!(
+        !log.committer().journal.refers_to(log),
+        "a log leaves the journal before it leaves its directory"
+    );
     log.release_space();
     log.committer().forget(log);
     log.disk().write_back.forget(log);

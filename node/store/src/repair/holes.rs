@@ -69,6 +69,7 @@ impl<S: Sources> Repair<'_, S> {
 
     /// Writes the hole's original batches over the pages that differ from them.
     async fn restore(&mut self, hole: &Hole, batches: Bytes, from: NodeId) -> Result<(), Stop> {
+        assert!(batches.len() == hole.bytes.len(), "a restore changes no byte outside its hole");
         let differs = |(old, new): (&u8, &u8)| old != new;
         let pairs = || hole.bytes.iter().zip(&batches[..]);
         let Some((first, last)) = pairs().position(differs).zip(pairs().rposition(differs)) else {

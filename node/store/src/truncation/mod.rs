@@ -261,6 +261,7 @@ pub async fn insist<T>(
 
 /// Ends the log at `to`.
 async fn end_at(log: &Rc<Inner>, to: Offset) -> Result<(), StorageError> {
+    assert!(log.tasks.has(Activity::Exclusive), "no other task uses the files of a truncation");
     let rest = insist(log, async || rest::find(log, to).await).await?;
     if rest.end < to && rest.end <= log.state.borrow().core.start() {
         // The only batch that could be read held `to`. What is below the start must not be looked into for it.
@@ -304,6 +305,7 @@ async fn begin_anew(
     log_start: Offset,
     history: Option<Box<History>>,
 ) -> Result<(), StorageError> {
+    assert!(log.tasks.has(Activity::Exclusive), "no other task uses the files of a truncation");
     insist(log, async || files::remove_all(log, base, log_start, history.as_deref()).await).await?;
     let mut state = log.state.borrow_mut();
     state.must_go_on()?;

@@ -138,7 +138,12 @@ impl Table {
         self.heap_bytes += version_bytes(&version, &subject, versions.is_empty());
         self.version_count += 1;
         let schema = version.schema.clone();
-        versions.insert(versions.partition_point(|it| it.number < number), version);
+        let at = versions.partition_point(|it| it.number < number);
+        assert!(
+            versions.get(at).is_none_or(|it| it.number > number),
+            "versions are in ascending order"
+        );
+        versions.insert(at, version);
         for it in &schema.references {
             self.referrers.insert((it.target.clone(), it.version, subject.clone(), number));
         }
@@ -151,6 +156,7 @@ impl Table {
             Some(true) if !context.duplicates.contains(&id) => {}
             Some(_) => self.choose_schema(&subject, id),
         }
+        self.assert_invariants(&subject, id);
     }
 
     fn remove(&mut self, subject: &Arc<str>, number: u32) {
@@ -182,6 +188,19 @@ impl Table {
         if context.duplicates.contains(&id) || context.holders(id).next().is_none() {
             self.choose_schema(subject, id);
         }
+        self.assert_invariants(subject, id);
+    }
+
+    /// Checks the table after a change of a version with this id.
+    fn assert_invariants(&self, subject: &str, id: u32) {
+        let context = self.context_of(subject);
+        let is_held = context.holders(id).next().is_some();
+        assert_eq!(
+            context.schemas.contains_key(&id),
+            is_held,
+            "an id has a schema while a version has the id"
+        );
+        assert!(self.subjects.len() <= self.version_count, "each subject has a version");
     }
 
     /// Gives an id the schema of its oldest record, or none.
@@ -202,14 +221,17 @@ impl Table {
             None => context.schemas.remove(&id),
         };
         if let Some(old) = &old {
-            context.outlines.remove(&(outline(old.format, &old.text), id));
+            let removed = context.outlines.remove(&(outline(old.format, &old.text), id));
+            assert!(removed.is_some(), "each schema has its outline");
             let ids = context.ids_by_guid.remove(&first_half(old.guid)).unwrap_or_default();
             let ids: Box<[u32]> = ids.into_iter().filter(|it| *it != id).collect();
             context.ids_by_guid.extend((!ids.is_empty()).then_some((first_half(old.guid), ids)));
         }
         if let Some(schema) = schema {
+            assert_eq!(schema.id, id, "a schema is listed under its own id");
             let ids = context.ids_by_guid.entry(first_half(schema.guid)).or_default();
             let (below, above) = ids.split_at(ids.partition_point(|it| *it < id));
+            assert_ne!(above.first(), Some(&id), "an id is listed once under its GUID");
             *ids = [below, &[id], above].concat().into();
             context.outlines.insert((outline(schema.format, &schema.text), id));
         }
