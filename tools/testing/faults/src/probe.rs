@@ -13,7 +13,9 @@ use flowstone_wire::ErrorCode;
 use hdrhistogram::Histogram;
 use rustix::process::Pid;
 
-use crate::client::{Client, MUCH_WITHIN, Wanted, create_topic, fetch, plain_batch, produce};
+use crate::client::{
+    Client, MUCH_WITHIN, Wanted, accept_existing, create_topic, fetch, plain_batch, produce,
+};
 
 /// A MiB, in bytes.
 pub const MIB: u64 = 1 << 20;
@@ -120,9 +122,7 @@ impl Patient {
     pub fn new(address: SocketAddr) -> anyhow::Result<Self> {
         let mut client = Client::connect(address, Duration::from_secs(30))?;
         let topic = "patient".to_owned();
-        let code = create_topic(&mut client, &topic, 1, &[])?;
-        let there = matches!(code, ErrorCode::None | ErrorCode::TopicAlreadyExists);
-        ensure!(there, "cannot create the patient's topic: {code}");
+        accept_existing(create_topic(&mut client, &topic, 1, &[]))?;
         Ok(Self { client, topic })
     }
 

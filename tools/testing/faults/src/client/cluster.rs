@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
+use flowstone_client::{Error, check};
 use flowstone_types::CLUSTER_METADATA;
 use flowstone_wire::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
 use flowstone_wire::messages::describe_quorum_response::ReplicaState;
-use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::metadata_response::MetadataResponsePartition;
 use flowstone_wire::messages::offset_for_leader_epoch_request::{
@@ -17,13 +17,14 @@ use flowstone_wire::messages::offset_for_leader_epoch_request::{
 };
 use flowstone_wire::messages::{
     AddRaftVoterRequest, AlterPartitionReassignmentsRequest, BrokerId, DescribeQuorumRequest,
-    ElectLeadersRequest, ListOffsetsRequest, ListPartitionReassignmentsRequest, MetadataRequest,
+    ElectLeadersRequest, ListPartitionReassignmentsRequest, MetadataRequest,
     OffsetForLeaderEpochRequest, RemoveRaftVoterRequest, add_raft_voter_request,
     describe_quorum_request, elect_leaders_request,
 };
 use flowstone_wire::{ErrorCode, Uuid, string, topic_name};
 
-use super::{Client, ClientError, code};
+use super::topics::{LATEST, list_offsets};
+use super::{Client, code};
 
 /// How long the controller may take over a change.
 const TIMEOUT_MS: i32 = 10_000;
@@ -51,7 +52,7 @@ pub struct Quorum {
 }
 
 /// The partitions of these topics, or of all. An unknown topic has none.
-pub fn partitions(client: &mut Client, topics: Option<&[&str]>) -> Result<Partitions, ClientError> {
+pub fn partitions(client: &mut Client, topics: Option<&[&str]>) -> Result<Partitions, Error> {
     let topic = |name: &&str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
     let request = MetadataRequest::default()
         .with_topics(topics.map(|names| names.iter().map(topic).collect()))
@@ -72,7 +73,7 @@ pub fn partitions(client: &mut Client, topics: Option<&[&str]>) -> Result<Partit
 }
 
 /// The brokers that are not fenced.
-pub fn live_brokers(client: &mut Client) -> Result<Vec<i32>, ClientError> {
+pub fn live_brokers(client: &mut Client) -> Result<Vec<i32>, Error> {
     let response = client.ask(9, &MetadataRequest::default().with_topics(Some(Vec::new())))?;
     Ok(response.brokers.iter().map(|broker| broker.node_id.0).collect())
 }
@@ -85,19 +86,7 @@ pub fn offsets_partition(group: &str, partitions: usize) -> usize {
 
 /// How many of these partitions the broker does not serve as their leader: it cannot tell their end.
 pub fn not_served(client: &mut Client, all: &BTreeMap<&str, Vec<i32>>) -> anyhow::Result<usize> {
-    let partition = |index: &i32| {
-        ListOffsetsPartition::default().with_partition_index(*index).with_timestamp(-1)
-    };
-    let topic = |(name, indexes): (&&str, &Vec<i32>)| {
-        let partitions = indexes.iter().map(partition).collect();
-        ListOffsetsTopic::default().with_name(topic_name(name)).with_partitions(partitions)
-    };
-    let request = ListOffsetsRequest::default()
-        .with_replica_id((-1).into())
-        .with_topics(all.iter().map(topic).collect());
-    let response = client.ask(5, &request)?;
-    let answers = response.topics.iter().flat_map(|topic| &topic.partitions);
-    let served = answers.filter(|answer| answer.error_code == 0).count();
+    let served = list_offsets(client, all, LATEST)?.into_iter().flatten().count();
     Ok(all.values().map(Vec::len).sum::<usize>() - served)
 }
 
@@ -113,7 +102,7 @@ pub fn end_of_epoch(client: &mut Client, topic: &str, epoch: i32) -> anyhow::Res
     let response = client.ask(3, &request)?;
     let answer = response.topics.first().and_then(|topic| topic.partitions.first());
     let answer = answer.context("no answer of the partition")?;
-    succeeded(answer.error_code)?;
+    check(|| format!("end of epoch {epoch}"), answer.error_code, None)?;
     Ok(answer.end_offset)
 }
 
@@ -123,7 +112,7 @@ pub fn reassign(
     topic: &str,
     partition: i32,
     replicas: Option<&[i32]>,
-) -> Result<ErrorCode, ClientError> {
+) -> Result<ErrorCode, Error> {
     let partition = ReassignablePartition::default()
         .with_partition_index(partition)
         .with_replicas(replicas.map(|ids| ids.iter().map(|id| (*id).into()).collect()));
@@ -142,12 +131,12 @@ pub fn reassignments(client: &mut Client) -> anyhow::Result<usize> {
     let request =
         ListPartitionReassignmentsRequest::default().with_timeout_ms(TIMEOUT_MS).with_topics(None);
     let response = client.ask(0, &request)?;
-    succeeded(response.error_code)?;
+    check(|| "reassignments".to_owned(), response.error_code, None)?;
     Ok(response.topics.iter().map(|topic| topic.partitions.len()).sum())
 }
 
 /// Asks that the first replica of partition 0 leads it.
-pub fn elect_preferred(client: &mut Client, topic: &str) -> Result<ErrorCode, ClientError> {
+pub fn elect_preferred(client: &mut Client, topic: &str) -> Result<ErrorCode, Error> {
     let topic = elect_leaders_request::TopicPartitions::default()
         .with_topic(topic_name(topic))
         .with_partitions(vec![0]);
@@ -166,10 +155,10 @@ pub fn quorum(client: &mut Client) -> anyhow::Result<Quorum> {
         .with_topic_name(topic_name(CLUSTER_METADATA))
         .with_partitions(vec![describe_quorum_request::PartitionData::default()]);
     let mut response = client.ask(2, &DescribeQuorumRequest::default().with_topics(vec![topic]))?;
-    succeeded(response.error_code)?;
+    check(|| "quorum".to_owned(), response.error_code, None)?;
     let told = response.topics.pop().and_then(|mut topic| topic.partitions.pop());
     let told = told.context("no answer of the quorum")?;
-    succeeded(told.error_code)?;
+    check(|| "quorum".to_owned(), told.error_code, None)?;
     Ok(Quorum {
         leader: told.leader_id.0,
         high_watermark: told.high_watermark,
@@ -219,10 +208,5 @@ pub fn remove_voter(
         .with_voter_directory_id(voter.directory);
     let answer = code(client.ask(0, &request)?.error_code);
     ensure!(matches!(answer, ErrorCode::None | ErrorCode::VoterNotFound), "{answer}");
-    Ok(())
-}
-
-fn succeeded(number: i16) -> anyhow::Result<()> {
-    ensure!(number == 0, "{}", code(number));
     Ok(())
 }

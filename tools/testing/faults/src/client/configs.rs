@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use flowstone_client::{Error, check};
 use flowstone_wire::messages::describe_configs_request::DescribeConfigsResource;
 use flowstone_wire::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use flowstone_wire::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
-use flowstone_wire::{ErrorCode, string};
+use flowstone_wire::string;
 
-use super::{Client, ClientError};
+use super::{Client, LEFT_OUT};
 
 /// Kafka's numbers of where a value comes from: this topic's own config, and those of a broker or of all, set while running.
 const DYNAMIC_SOURCES: [i8; 3] = [1, 2, 3];
@@ -34,26 +35,20 @@ impl Configured<'_> {
 }
 
 /// Every config that was set, with its value.
-pub fn configs(
-    client: &mut Client,
-    of: Configured,
-) -> Result<Result<BTreeMap<String, String>, ErrorCode>, ClientError> {
+pub fn configs(client: &mut Client, of: Configured) -> Result<BTreeMap<String, String>, Error> {
     let mut resource = DescribeConfigsResource::default();
     (resource.resource_type, resource.resource_name) = of.resource();
     resource.configuration_keys = None;
     let mut request = DescribeConfigsRequest::default();
     request.resources = vec![resource];
     let mut response = client.ask(2, &request)?;
-    let Some(result) = response.results.pop() else {
-        return Ok(Err(ErrorCode::UnknownServerError));
-    };
-    if result.error_code != 0 {
-        let code = ErrorCode::from_number(result.error_code);
-        return Ok(Err(code.unwrap_or(ErrorCode::UnknownServerError)));
-    }
-    let set = result.configs.into_iter().filter(|it| DYNAMIC_SOURCES.contains(&it.config_source));
+    let result = response.results.pop();
+    let code = result.as_ref().map_or(LEFT_OUT, |it| it.error_code);
+    check(|| format!("configs of {of:?}"), code, None)?;
+    let all = result.into_iter().flat_map(|it| it.configs);
+    let set = all.filter(|it| DYNAMIC_SOURCES.contains(&it.config_source));
     let value = |value: Option<flowstone_wire::StrBytes>| value.unwrap_or_default().to_string();
-    Ok(Ok(set.map(|it| (it.name.to_string(), value(it.value))).collect()))
+    Ok(set.map(|it| (it.name.to_string(), value(it.value))).collect())
 }
 
 /// Sets one config.
@@ -62,7 +57,7 @@ pub fn set_config(
     of: Configured,
     key: &str,
     value: &str,
-) -> Result<ErrorCode, ClientError> {
+) -> Result<(), Error> {
     let mut config = AlterableConfig::default();
     config.name = string(key.to_owned());
     config.config_operation = 0; // Set.
@@ -73,6 +68,6 @@ pub fn set_config(
     let mut request = IncrementalAlterConfigsRequest::default();
     request.resources = vec![resource];
     let response = client.ask(1, &request)?;
-    let code = response.responses.first().map(|it| ErrorCode::from_number(it.error_code));
-    Ok(code.flatten().unwrap_or(ErrorCode::UnknownServerError))
+    let code = response.responses.first().map_or(LEFT_OUT, |it| it.error_code);
+    check(|| format!("change of {key} of {of:?}"), code, None)
 }

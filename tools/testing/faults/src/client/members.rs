@@ -3,13 +3,14 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure};
+use anyhow::bail;
+use flowstone_client::{Error, check};
 use flowstone_wire::messages::join_group_request::JoinGroupRequestProtocol;
 use flowstone_wire::messages::sync_group_request::SyncGroupRequestAssignment;
 use flowstone_wire::messages::{GroupId, HeartbeatRequest, JoinGroupRequest, SyncGroupRequest};
 use flowstone_wire::{ErrorCode, StrBytes, string};
 
-use super::{ANSWER_WITHIN, Client, ClientError};
+use super::{ANSWER_WITHIN, Client, code};
 
 /// Who a member is.
 pub struct Membership {
@@ -53,12 +54,12 @@ pub fn join_group(
     request.member_id = joined.member_id.clone();
     request.assignments = vec![assignment];
     let answer = client.ask(2, &request)?;
-    ensure!(answer.error_code == 0, "no assignment: {}", answer.error_code);
+    check(|| "assignment".to_owned(), answer.error_code, None)?;
     Ok(Membership { group, member: joined.member_id, generation: joined.generation_id })
 }
 
 /// Sends a heartbeat without waiting for its answer; returns its number.
-pub fn send_heartbeat(client: &mut Client, who: &Membership) -> std::io::Result<i32> {
+pub fn send_heartbeat(client: &mut Client, who: &Membership) -> Result<i32, Error> {
     let mut request = HeartbeatRequest::default();
     request.group_id = who.group.clone();
     request.generation_id = who.generation;
@@ -67,7 +68,7 @@ pub fn send_heartbeat(client: &mut Client, who: &Membership) -> std::io::Result<
 }
 
 /// What the coordinator says to a heartbeat.
-pub fn heartbeat_answer(client: &mut Client, number: i32) -> Result<ErrorCode, ClientError> {
+pub fn heartbeat_answer(client: &mut Client, number: i32) -> Result<ErrorCode, Error> {
     let answer = client.receive::<HeartbeatRequest>(HEARTBEAT_VERSION, number)?;
-    Ok(ErrorCode::from_number(answer.error_code).unwrap_or(ErrorCode::UnknownServerError))
+    Ok(code(answer.error_code))
 }

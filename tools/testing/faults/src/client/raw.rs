@@ -34,11 +34,6 @@ impl Raw {
         Ok(Self(stream))
     }
 
-    /// The broker's address.
-    pub fn peer(&self) -> io::Result<SocketAddr> {
-        self.0.peer_addr()
-    }
-
     /// Sends these bytes as they are.
     pub fn send(&mut self, bytes: &[u8], time_limit: Duration) -> io::Result<()> {
         self.0.set_write_timeout(Some(time_limit))?;

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use flowstone_batch::BatchBuilder;
+use flowstone_client::{Error, check};
 use flowstone_types::{Offset, Timestamp};
 use flowstone_wire::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
@@ -20,7 +21,7 @@ use flowstone_wire::messages::{
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
-use super::{Client, ClientError};
+use super::{Client, LEFT_OUT};
 
 /// The version in which everything here produces.
 pub const PRODUCE_VERSION: i16 = 8;
@@ -79,13 +80,13 @@ pub fn code(number: i16) -> ErrorCode {
     ErrorCode::from_number(number).unwrap_or(ErrorCode::UnknownServerError)
 }
 
-/// Makes a topic with one replica. What the broker says: an error that can be retried is not retried here.
+/// Makes a topic with one replica, in one attempt.
 pub fn create_topic(
     client: &mut Client,
     name: &str,
     partitions: i32,
     configs: &[(&str, String)],
-) -> Result<ErrorCode, ClientError> {
+) -> Result<(), Error> {
     create_placed(client, name, &Placement::Spread { partitions, replicas: 1 }, configs)
 }
 
@@ -95,7 +96,7 @@ pub fn create_placed(
     name: &str,
     placement: &Placement,
     configs: &[(&str, String)],
-) -> Result<ErrorCode, ClientError> {
+) -> Result<(), Error> {
     let mut topic = CreatableTopic::default();
     topic.name = topic_name(name);
     (topic.num_partitions, topic.replication_factor) = match placement {
@@ -121,11 +122,22 @@ pub fn create_placed(
     request.topics = vec![topic];
     request.timeout_ms = 30_000;
     let response = client.ask(5, &request)?;
-    Ok(response.topics.first().map_or(ErrorCode::UnknownServerError, |it| code(it.error_code)))
+    let answer = response.topics.first();
+    let code = answer.map_or(LEFT_OUT, |it| it.error_code);
+    let message = answer.and_then(|it| it.error_message.as_deref());
+    check(|| format!("creation of topic {name}"), code, message)
+}
+
+/// Counts a creation as done if the topic exists already.
+pub fn accept_existing(creation: Result<(), Error>) -> Result<(), Error> {
+    match creation {
+        Err(error) if error.is(ErrorCode::TopicAlreadyExists) => Ok(()),
+        other => other,
+    }
 }
 
 /// Asks for a producer's id and epoch; the error where there is none.
-pub fn init_producer(client: &mut Client) -> Result<Result<(i64, i16), ErrorCode>, ClientError> {
+pub fn init_producer(client: &mut Client) -> Result<Result<(i64, i16), ErrorCode>, Error> {
     let mut request = InitProducerIdRequest::default();
     request.transactional_id = None;
     request.transaction_timeout_ms = 60_000;
@@ -191,7 +203,7 @@ pub fn produce(
     topic: &str,
     partition: i32,
     records: Bytes,
-) -> Result<Produced, ClientError> {
+) -> Result<Produced, Error> {
     let response = client.ask(PRODUCE_VERSION, &produce_request(topic, partition, records))?;
     Ok(produced(&response))
 }
@@ -217,7 +229,7 @@ pub fn fetch_request(topic: &str, wanted: Wanted) -> FetchRequest {
 }
 
 /// Reads one partition.
-pub fn fetch(client: &mut Client, topic: &str, wanted: Wanted) -> Result<Fetched, ClientError> {
+pub fn fetch(client: &mut Client, topic: &str, wanted: Wanted) -> Result<Fetched, Error> {
     fetch_in_epoch(client, topic, wanted, -1)
 }
 
@@ -227,7 +239,7 @@ pub fn fetch_in_epoch(
     topic: &str,
     wanted: Wanted,
     leader_epoch: i32,
-) -> Result<Fetched, ClientError> {
+) -> Result<Fetched, Error> {
     let mut request = fetch_request(topic, wanted);
     request.topics[0].partitions[0].current_leader_epoch = leader_epoch;
     let response = client.ask(FETCH_VERSION, &request)?;
@@ -255,7 +267,7 @@ pub fn commit(
     topic: &str,
     partition: i32,
     offset: i64,
-) -> Result<ErrorCode, ClientError> {
+) -> Result<ErrorCode, Error> {
     let mut place = OffsetCommitRequestPartition::default();
     place.partition_index = partition;
     place.committed_offset = offset;
@@ -278,7 +290,7 @@ pub fn committed(
     group: &str,
     topic: &str,
     partition: i32,
-) -> Result<Result<i64, ErrorCode>, ClientError> {
+) -> Result<Result<i64, ErrorCode>, Error> {
     let mut of_topic = OffsetFetchRequestTopic::default();
     of_topic.name = topic_name(topic);
     of_topic.partition_indexes = vec![partition];
@@ -298,7 +310,7 @@ pub fn committed(
 }
 
 /// Asks who coordinates a group: that makes the topic of offsets, where there is none.
-pub fn find_coordinator(client: &mut Client, group: &str) -> Result<(), ClientError> {
+pub fn find_coordinator(client: &mut Client, group: &str) -> Result<(), Error> {
     let mut request = FindCoordinatorRequest::default();
     request.key = string(group.to_owned());
     client.ask(3, &request).map(|_| ())

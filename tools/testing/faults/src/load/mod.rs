@@ -20,12 +20,13 @@ use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use flowstone_client::Error;
 use flowstone_history::{Commits, PartitionHistory, Retention, Violation};
 use flowstone_wire::ErrorCode;
 use hdrhistogram::Histogram;
 
 use self::route::{Leaders, Route, To};
-use crate::client::{Client, ClientError, create_topic};
+use crate::client::{Client, accept_existing, create_topic};
 
 /// A client that was cut off tries again after this.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
@@ -431,11 +432,7 @@ impl<'a> Link<'a> {
     }
 
     /// What `ask` says over a connection; `None` where there is none, or it failed.
-    fn with<T>(
-        &mut self,
-        to: To,
-        ask: impl FnOnce(&mut Client) -> Result<T, ClientError>,
-    ) -> Option<T> {
+    fn with<T>(&mut self, to: To, ask: impl FnOnce(&mut Client) -> Result<T, Error>) -> Option<T> {
         let Shared { route, plan, .. } = self.shared;
         let address = route.address(to);
         let client = address.and_then(|address| {
@@ -448,7 +445,7 @@ impl<'a> Link<'a> {
                 Some(answer)
             }
             // No answer at all is a fault's doing; an answer that makes no sense is the broker's.
-            Err(ClientError::Io(_)) => None,
+            Err(Error::Unreachable { .. }) => None,
             Err(error) => {
                 self.shared.broken(error.to_string());
                 None
@@ -465,14 +462,12 @@ impl<'a> Link<'a> {
 fn make_topic(address: SocketAddr, plan: &Plan) -> anyhow::Result<()> {
     let until = Instant::now() + SETTLE_MAX;
     loop {
-        let made = Client::connect(address, plan.answer_within).map_err(ClientError::Io).and_then(
-            |mut client| create_topic(&mut client, &plan.topic, plan.partitions, &plan.configs),
-        );
-        match made {
-            Ok(ErrorCode::None | ErrorCode::TopicAlreadyExists) => return Ok(()),
-            Ok(code) if code.is_retriable() && Instant::now() < until => {}
-            Ok(code) => bail!("cannot create topic {}: {code}", plan.topic),
-            Err(_) if Instant::now() < until => {}
+        let made = Client::connect(address, plan.answer_within).and_then(|mut client| {
+            create_topic(&mut client, &plan.topic, plan.partitions, &plan.configs)
+        });
+        match accept_existing(made) {
+            Ok(()) => return Ok(()),
+            Err(error) if error.may_pass() && Instant::now() < until => {}
             Err(error) => return Err(error).context(format!("cannot create topic {}", plan.topic)),
         }
         sleep(AGAIN_AFTER);

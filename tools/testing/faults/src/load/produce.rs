@@ -6,15 +6,14 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use flowstone_batch::BatchBuilder;
+use flowstone_client::Error;
 use flowstone_history::{Made, RecordId, Violation};
 use flowstone_types::{Offset, ProducerId, Timestamp};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::ProduceRequest;
 
 use super::{Identity, Link, Route, Shared, To, content, lock};
-use crate::client::{
-    ClientError, PRODUCE_VERSION, Produced, init_producer, now, produce_request, produced,
-};
+use crate::client::{PRODUCE_VERSION, Produced, init_producer, now, produce_request, produced};
 use crate::stage::Random;
 
 /// Tries of a batch without identity: each may leave a copy.
@@ -146,7 +145,7 @@ fn round(
             answers.push(produced(&response));
             let _ = lock(&shared.latency_us).record(since.elapsed().as_micros().max(1) as u64);
         }
-        Ok::<_, ClientError>(())
+        Ok::<_, Error>(())
     });
     let cut_off = answers.len() < window.len();
     let mut again = Vec::new();

@@ -32,7 +32,7 @@ pub fn swapped(stage: &mut Stage) -> anyhow::Result<()> {
     let daemon = stage.launch("data").start()?;
     let mut client = Client::connect(daemon.address(), ANSWER_WITHIN)?;
     let rounds = stage.rounds(ROUNDS.0, ROUNDS.1);
-    created(&mut client, rounds as i32)?;
+    create_topic(&mut client, TOPIC, rounds as i32, &[])?;
     for partition in 0..rounds as i32 {
         let identity = identity(&mut client)?;
         let count = stage.random.between(2, IN_FLIGHT_MAX as u64 + 1) as usize;
@@ -74,7 +74,7 @@ pub fn unheard(stage: &mut Stage) -> anyhow::Result<()> {
     let proxy = Proxy::start(daemon.address())?;
     let mut direct = Client::connect(daemon.address(), ANSWER_WITHIN)?;
     let rounds = stage.rounds(ROUNDS.0, ROUNDS.1);
-    created(&mut direct, rounds as i32)?;
+    create_topic(&mut direct, TOPIC, rounds as i32, &[])?;
     for partition in 0..rounds as i32 {
         let identity = identity(&mut direct)?;
         let count = stage.random.between(1, IN_FLIGHT_MAX as u64 + 1) as usize;
@@ -117,12 +117,6 @@ pub fn unheard(stage: &mut Stage) -> anyhow::Result<()> {
     proxy.answers(Answers::Pass);
     let totals = load.verdict()?;
     stage.count("records acknowledged", totals.acknowledged);
-    Ok(())
-}
-
-fn created(client: &mut Client, partitions: i32) -> anyhow::Result<()> {
-    let code = create_topic(client, TOPIC, partitions, &[])?;
-    ensure!(code == ErrorCode::None, "cannot create {TOPIC}: {code}");
     Ok(())
 }
 

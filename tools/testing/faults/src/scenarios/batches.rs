@@ -50,8 +50,7 @@ pub fn lies(stage: &mut Stage) -> anyhow::Result<()> {
     let load = Load::start(daemon.address(), Plan::default())?;
     load.wait_for_more(500, MUCH_WITHIN)?;
     let mut client = Client::connect(daemon.address(), MUCH_WITHIN)?;
-    let code = create_topic(&mut client, TOPIC, 1, &[])?;
-    ensure!(code == ErrorCode::None, "cannot create {TOPIC}: {code}");
+    create_topic(&mut client, TOPIC, 1, &[])?;
     let producer = init_producer(&mut client)?.ok().context("no producer id")?;
 
     let mut cases = small_lies(producer);

@@ -8,7 +8,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use flowstone_wire::ErrorCode;
 
 use super::known;
 use crate::client::{ANSWER_WITHIN, Client, create_topic, offsets};
@@ -76,8 +75,7 @@ pub fn was_ahead(stage: &mut Stage) -> anyhow::Result<()> {
     let mut client = Client::connect(daemon.address(), ANSWER_WITHIN)?;
     let configs =
         [("segment.bytes", (1 << 20).to_string()), ("retention.bytes", (1 << 20).to_string())];
-    let code = create_topic(&mut client, "ahead", 1, &configs)?;
-    ensure!(code == ErrorCode::None, "cannot create a topic: {code}");
+    create_topic(&mut client, "ahead", 1, &configs)?;
     sleep(CALM_FOR); // Retention looks at it with the wrong clock.
     clock.set("+0s")?;
     known::fill(&mut client, "ahead", 0, AHEAD_RECORDS)?;

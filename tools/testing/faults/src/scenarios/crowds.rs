@@ -67,8 +67,7 @@ fn batch_of(bytes: usize) -> Bytes {
 
 fn make_topic(address: SocketAddr, partitions: i32) -> anyhow::Result<Client> {
     let mut client = Client::connect(address, MUCH_WITHIN)?;
-    let code = create_topic(&mut client, TOPIC, partitions, &[])?;
-    ensure!(code == ErrorCode::None, "cannot create {TOPIC}: {code}");
+    create_topic(&mut client, TOPIC, partitions, &[])?;
     Ok(client)
 }
 

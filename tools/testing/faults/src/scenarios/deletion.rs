@@ -4,7 +4,6 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use flowstone_wire::ErrorCode;
 
 use super::{directory, known};
 use crate::client::{Client, MUCH_WITHIN, create_topic, delete_topic, topic_names};
@@ -24,8 +23,7 @@ pub fn killed(stage: &mut Stage) -> anyhow::Result<()> {
     for round in 0..stage.rounds(ROUNDS.0, ROUNDS.1) {
         let topic = format!("deleted-{round}");
         let mut client = Client::connect(launch.address(), MUCH_WITHIN)?;
-        let code = create_topic(&mut client, &topic, PARTITIONS, &[])?;
-        ensure!(code == ErrorCode::None, "cannot create {topic}: {code}");
+        create_topic(&mut client, &topic, PARTITIONS, &[])?;
         for partition in 0..PARTITIONS {
             known::fill(&mut client, &topic, partition, 1)?;
         }
@@ -39,9 +37,8 @@ pub fn killed(stage: &mut Stage) -> anyhow::Result<()> {
         let there = topic_names(&mut client)?.iter().any(|(name, _)| *name == topic);
         if there {
             // Nobody was told that it is deleted: it is asked for again.
-            ensure!(!matches!(answer, Ok(ErrorCode::None)), "{topic} was deleted, and is back");
-            let code = delete_topic(&mut client, &topic)?;
-            ensure!(code == ErrorCode::None, "cannot delete {topic}: {code}");
+            ensure!(answer.is_err(), "{topic} was deleted, and is back");
+            delete_topic(&mut client, &topic)?;
         }
         directory::holds_nothing_else(&launch)?;
         stage.count("directories left by the kill", left);

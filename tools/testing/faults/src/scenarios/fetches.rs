@@ -120,7 +120,7 @@ impl<'a> Consumer<'a> {
         while !written.load(Ordering::Relaxed) {
             self.ask()?;
         }
-        let mut client = Client::connect(self.client.peer()?, ANSWER_WITHIN)?;
+        let mut client = Client::connect(self.client.peer(), ANSWER_WITHIN)?;
         let mut ends = Vec::new();
         for partition in 0..PARTITIONS {
             let range = offsets(&mut client, self.topic, partition)?;

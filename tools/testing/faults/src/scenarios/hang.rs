@@ -60,8 +60,7 @@ pub fn one_of_two(stage: &mut Stage) -> anyhow::Result<()> {
     let mut client = Client::connect(daemon.address(), ANSWER_WITHIN)?;
     let configs =
         [("segment.bytes", (1 << 20).to_string()), ("retention.bytes", (1 << 20).to_string())];
-    let code = create_topic(&mut client, TOPIC, PARTITIONS, &configs)?;
-    ensure!(code == ErrorCode::None, "cannot create {TOPIC}: {code}");
+    create_topic(&mut client, TOPIC, PARTITIONS, &configs)?;
     for partition in 0..PARTITIONS {
         known::fill(&mut client, TOPIC, partition, 10)?;
     }

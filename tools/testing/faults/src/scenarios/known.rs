@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use flowstone_batch::{BatchBuilder, Limits, batches, crc_ok, records};
+use flowstone_client::Error;
 use flowstone_types::{Offset, Timestamp};
 use flowstone_wire::ErrorCode;
 
-use crate::client::{Client, ClientError, EARLIEST, Wanted, fetch, now, offset_for_time, produce};
+use crate::client::{Client, EARLIEST, Wanted, fetch, now, offset_for_time, produce};
 
 /// Records of a batch.
 const BATCH: i64 = 10;
@@ -117,7 +118,7 @@ pub fn served(
         let found = match fetch(client, topic, wanted) {
             Ok(found) => found,
             // It closes the connection rather than to serve it.
-            Err(ClientError::Io(_)) => {
+            Err(Error::Unreachable { .. }) => {
                 return Ok(Served { upto: next, refused: Some(ErrorCode::UnknownServerError) });
             }
             Err(error) => return Err(error.into()),

@@ -4,7 +4,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::ApiVersionsRequest;
 
 use super::known;
@@ -72,8 +71,7 @@ pub fn files(stage: &mut Stage) -> anyhow::Result<()> {
         "nothing in the log says why clients are not let in"
     );
     // What the callers leave is enough for the broker itself: a topic's files.
-    let code = create_topic(&mut early, "beside", 50, &[])?;
-    ensure!(code == ErrorCode::None, "no topic can be made: {code}");
+    create_topic(&mut early, "beside", 50, &[])?;
     let offline = daemon.said().contains("partition is offline");
     ensure!(!offline, "the callers took the files of a partition");
     stage.count("let in", let_in as u64);
@@ -97,8 +95,7 @@ pub fn files_of_partitions(stage: &mut Stage) -> anyhow::Result<()> {
         .set("flowstone.shards", "2");
     let mut daemon = launch.start()?;
     let mut client = Client::connect(daemon.address(), MUCH_WITHIN)?;
-    let code = create_topic(&mut client, TOPIC, WIDE, &[])?;
-    ensure!(code == ErrorCode::None, "cannot create {TOPIC}: {code}");
+    create_topic(&mut client, TOPIC, WIDE, &[])?;
     for round in 0..2 {
         for partition in 0..WIDE {
             known::fill_from(&mut client, TOPIC, partition, round, 1)

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use flowstone_launcher::cpu;
-use flowstone_wire::ErrorCode;
 
 use crate::client::{Client, MUCH_WITHIN, create_topic};
 use crate::load::{Load, Plan};
@@ -29,8 +28,7 @@ pub fn partitions(stage: &mut Stage) -> anyhow::Result<()> {
     let daemon = launch.start()?;
     let mut client = Client::connect(daemon.address(), MUCH_WITHIN)?;
     let began = Instant::now();
-    let code = create_topic(&mut client, "many", PARTITIONS - WRITTEN, &[])?;
-    ensure!(code == ErrorCode::None, "cannot create the topic: {code}");
+    create_topic(&mut client, "many", PARTITIONS - WRITTEN, &[])?;
     stage.at_most("seconds to create", began.elapsed().as_secs_f64());
     let plan = Plan {
         partitions: WRITTEN,

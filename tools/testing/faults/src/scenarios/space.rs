@@ -7,11 +7,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use flowstone_client::Error;
 use flowstone_wire::ErrorCode;
 
 use super::power::rolling;
 use crate::client::{
-    ANSWER_WITHIN, Client, ClientError, Wanted, create_topic, fetch, offsets, topic_names,
+    ANSWER_WITHIN, Client, Wanted, accept_existing, create_topic, fetch, offsets, topic_names,
 };
 use crate::load::{Load, Plan};
 use crate::stage::{Daemon, FileSystem, Kind, Launch, Stage};
@@ -187,10 +188,10 @@ fn make_topics(launch: &Launch, name: &str, count: u32) -> anyhow::Result<Vec<St
     let mut client = Client::connect(launch.address(), ANSWER_WITHIN)?;
     for number in 0..count {
         let name = format!("{name}-{number}");
-        match create_topic(&mut client, &name, 1, &configs) {
-            Ok(ErrorCode::None | ErrorCode::TopicAlreadyExists) => made.push(name),
+        match accept_existing(create_topic(&mut client, &name, 1, &configs)) {
+            Ok(()) => made.push(name),
             // Where it waits for space that is as good an answer as a refusal; whether it is made is open.
-            Ok(_) | Err(ClientError::Io(_)) => break,
+            Err(Error::Refused { .. } | Error::Unreachable { .. }) => break,
             Err(error) => return Err(error.into()),
         }
     }

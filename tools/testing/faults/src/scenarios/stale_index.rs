@@ -45,8 +45,7 @@ pub fn is_not_believed(stage: &mut Stage) -> anyhow::Result<()> {
             ("segment.bytes", (1 << 20).to_string()),
             ("retention.ms", RETENTION.as_millis().to_string()),
         ];
-        let code = create_topic(&mut client, TOPIC, PARTITIONS, &configs)?;
-        ensure!(code == ErrorCode::None, "cannot create {TOPIC}: {code}");
+        create_topic(&mut client, TOPIC, PARTITIONS, &configs)?;
         let old = Timestamp(now().0 - AGE.as_millis() as i64);
         write_all(&mut client, old, 100)?;
         let status = daemon.stop()?;

@@ -5,7 +5,6 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use flowstone_wire::ErrorCode;
 
 use super::damage::copy;
 use super::known::{self, Served};
@@ -90,8 +89,7 @@ pub fn restored(stage: &mut Stage) -> anyhow::Result<()> {
         for partition in 0..PARTITIONS {
             known::fill_from(client, "kept", partition, IMAGED, LATER)?;
         }
-        let code = delete_topic(client, "dropped")?;
-        ensure!(code == ErrorCode::None, "cannot delete a topic: {code}");
+        delete_topic(client, "dropped")?;
         make(client, "later", 0, LATER)
     })?;
     image("new")?;
@@ -164,8 +162,7 @@ fn start_and_stop(launch: &Launch) -> anyhow::Result<()> {
 
 /// A topic whose every partition has these records.
 fn make(client: &mut Client, topic: &str, from: i64, count: i64) -> anyhow::Result<()> {
-    let code = create_topic(client, topic, PARTITIONS, &[])?;
-    ensure!(code == ErrorCode::None, "cannot create topic {topic}: {code}");
+    create_topic(client, topic, PARTITIONS, &[])?;
     (0..PARTITIONS).try_for_each(|it| known::fill_from(client, topic, it, from, count))
 }
 

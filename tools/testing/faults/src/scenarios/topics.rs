@@ -8,7 +8,7 @@ use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use flowstone_wire::ErrorCode;
+use flowstone_client::Error;
 
 use crate::client::{
     ANSWER_WITHIN, Client, Configured, configs, create_topic, delete_topic, set_config, topic_names,
@@ -38,9 +38,9 @@ struct Config {
 
 impl Config {
     /// Sets it by `ask`; `None` where there is no answer.
-    fn set(&mut self, value: String, ask: impl FnOnce(&str) -> Option<ErrorCode>) -> Option<()> {
+    fn set(&mut self, value: String, ask: impl FnOnce(&str) -> Result<(), Error>) -> Option<()> {
         self.asked.push(value.clone());
-        if ask(&value)? == ErrorCode::None {
+        if is_acknowledged(&ask(&value))? {
             *self = Self { acknowledged: Some(value), asked: Vec::new() };
         }
         Some(())
@@ -76,11 +76,9 @@ impl Topics {
         }
         for (name, config) in &mut self.made {
             let found = configs(&mut client, Configured::Topic(name))?;
-            let found = found.map_err(|code| anyhow::anyhow!("configs of {name}: {code}"))?;
             config.is(found.get(TOPIC_KEY)).with_context(|| format!("{TOPIC_KEY} of {name}"))?;
         }
         let found = configs(&mut client, Configured::Brokers)?;
-        let found = found.map_err(|code| anyhow::anyhow!("configs of the brokers: {code}"))?;
         self.broker.is(found.get(BROKER_KEY)).with_context(|| format!("{BROKER_KEY} of brokers"))
     }
 
@@ -107,8 +105,8 @@ impl Topics {
     fn one(&mut self, client: &mut Client, round: u32, number: u32) -> Option<()> {
         let name = format!("made-{round}-{number}");
         let value = (60_000 + number).to_string();
-        let made = create_topic(client, &name, 1, &[(TOPIC_KEY, value.clone())]).ok()?;
-        if made != ErrorCode::None {
+        let made = create_topic(client, &name, 1, &[(TOPIC_KEY, value.clone())]);
+        if !is_acknowledged(&made)? {
             return Some(());
         }
         let config = self
@@ -120,22 +118,31 @@ impl Topics {
             1 => {
                 let of = Configured::Topic(&name);
                 config.set((90_000 + number).to_string(), |value| {
-                    set_config(client, of, TOPIC_KEY, value).ok()
+                    set_config(client, of, TOPIC_KEY, value)
                 })?;
                 let value = (BROKER_VALUE_MIN + 100 * round + number).to_string();
                 self.broker.set(value, |value| {
-                    set_config(client, Configured::Brokers, BROKER_KEY, value).ok()
+                    set_config(client, Configured::Brokers, BROKER_KEY, value)
                 })?;
             }
             // What is not answered may be there or not.
             _ => {
                 self.made.remove(&name);
-                if delete_topic(client, &name).ok()? == ErrorCode::None {
+                if is_acknowledged(&delete_topic(client, &name))? {
                     self.gone.insert(name);
                 }
             }
         }
         Some(())
+    }
+}
+
+/// Whether the broker has acknowledged or refused a change; `None` if the outcome is unknown.
+const fn is_acknowledged(change: &Result<(), Error>) -> Option<bool> {
+    match change {
+        Ok(()) => Some(true),
+        Err(Error::Refused { .. }) => Some(false),
+        Err(_) => None,
     }
 }
 

@@ -91,7 +91,7 @@ pub fn half_open(stage: &mut Stage) -> anyhow::Result<()> {
             peers.push(peer);
         }
         let group = format!("half-open-{round}");
-        let mut member = Client::over(from_elsewhere(address)?, ANSWER_WITHIN);
+        let mut member = Client::over(from_elsewhere(address)?, address, ANSWER_WITHIN);
         join_group(&mut member, &group, SESSION_TIMEOUT)?;
         let there_now = held(pid)?.files;
         let gone = Elsewhere::vanish(there)?;

@@ -81,8 +81,7 @@ fn one_cut(launch: &Launch, disk: &mut FileSystem, round: u32) -> anyhow::Result
     let address = launch.address();
     let topic = format!("weaker-{round}");
     let mut client = Client::connect(address, ANSWER_WITHIN)?;
-    let made = crate::client::create_topic(&mut client, &topic, PARTITIONS, &[])?;
-    ensure!(made == ErrorCode::None, "cannot make {topic}: {made}");
+    crate::client::create_topic(&mut client, &topic, PARTITIONS, &[])?;
     let writers = (0..PARTITIONS).map(|partition| {
         let topic = topic.clone();
         std::thread::spawn(move || write(address, &topic, partition))

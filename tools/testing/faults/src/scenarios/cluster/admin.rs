@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use flowstone_types::CONSUMER_OFFSETS;
-use flowstone_wire::ErrorCode;
 
 use super::without;
 use crate::client::cluster::{
     PartitionState, Partitions, Quorum, elect_preferred, live_brokers, partitions, quorum, reassign,
 };
-use crate::client::{ANSWER_WITHIN, Client, Placement, create_placed, find_coordinator};
+use crate::client::{
+    ANSWER_WITHIN, Client, Placement, accept_existing, create_placed, find_coordinator,
+};
 use crate::stage::Cluster;
 
 /// Records by which a voter that has caught up may be behind: the leader writes one twice a second.
@@ -67,9 +68,7 @@ pub fn create(
     configs: &[(&str, String)],
 ) -> anyhow::Result<()> {
     ask(cluster, &format!("the creation of {topic}"), |client| {
-        let code = create_placed(client, topic, placement, configs)?;
-        ensure!(matches!(code, ErrorCode::None | ErrorCode::TopicAlreadyExists), "{code}");
-        Ok(())
+        Ok(accept_existing(create_placed(client, topic, placement, configs))?)
     })?;
     known(cluster, topic)
 }

@@ -8,7 +8,6 @@ use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use flowstone_wire::ErrorCode;
 
 use super::admin;
 use crate::client::cluster::{Partitions, partitions};
@@ -71,7 +70,6 @@ impl Changes {
         for number in &there {
             let name = format!("{PREFIX}{number}");
             let found = configs(&mut client, Configured::Topic(&name))?;
-            let found = found.map_err(anyhow::Error::msg).context(name.clone())?;
             ensure!(found.get(KEY) == Some(&value(*number)), "{name} has the configs {found:?}");
         }
         Ok(there.len() as u64)
@@ -103,7 +101,7 @@ fn create(shared: &Shared, brokers: &BTreeMap<i32, SocketAddr>) -> anyhow::Resul
         went_on(&before, &told[id]).with_context(|| format!("broker {id}"))?;
         let name = format!("{PREFIX}{number}");
         let made = create_placed(&mut client, &name, &placement, &[(KEY, value(number))]);
-        if matches!(made, Ok(ErrorCode::None)) {
+        if made.is_ok() {
             acknowledged.insert(number);
             shared.acknowledged.fetch_add(1, Ordering::Relaxed);
         }

@@ -7,12 +7,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use flowstone_client::Error;
 use flowstone_launcher::cpu;
 use flowstone_wire::ErrorCode;
 
 use super::{LEDGER, LEDGER_PARTITIONS, admin, ending, goes_on, load, plan, start, without};
 use crate::client::cluster::{Partitions, live_brokers, not_served, partitions};
-use crate::client::{Client, Placement, create_topic, plain_batch, produce};
+use crate::client::{Client, Placement, accept_existing, create_topic, plain_batch, produce};
 use crate::load::Load;
 use crate::probe::{MIB, held, mappings};
 use crate::scenarios::many::{FILES_PER_PARTITION, IDLE_FOR, IDLE_SHARE_MAX, READY_WITHIN};
@@ -219,14 +220,15 @@ pub fn takeover(stage: &mut Stage) -> anyhow::Result<()> {
         let killed = Instant::now();
         cluster.kill(&[active])?;
         cluster.until("another controller to create a topic", |_| {
-            let mut codes = Vec::new();
+            let mut refusals = Vec::new();
             for client in &mut others {
-                match create_topic(client, &format!("after-{round}"), 1, &[])? {
-                    ErrorCode::None | ErrorCode::TopicAlreadyExists => return Ok(()),
-                    code => codes.push(code),
+                match accept_existing(create_topic(client, &format!("after-{round}"), 1, &[])) {
+                    Ok(()) => return Ok(()),
+                    Err(refusal @ Error::Refused { .. }) => refusals.push(refusal.to_string()),
+                    Err(error) => return Err(error.into()),
                 }
             }
-            anyhow::bail!("{codes:?}")
+            anyhow::bail!("{refusals:?}")
         })?;
         let serves = killed.elapsed();
         stage.say(&format!("controller {active} is killed: another one serves after {serves:.2?}"));

@@ -146,9 +146,10 @@ fn cut_at_full_load(stage: &mut Stage, layout: Layout) -> anyhow::Result<u64> {
     stage.count("records acknowledged", busy.verdict()?.acknowledged);
     // Retention leaves its replicas with different starts, so their files cannot be compared.
     admin::ask(&mut cluster, "the deletion of the busy topic", |client| {
-        let code = delete_topic(client, BUSY)?;
-        ensure!(code == ErrorCode::UnknownTopicOrPartition, "the last answer was {code}");
-        Ok(())
+        match delete_topic(client, BUSY) {
+            Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => Ok(()),
+            answer => anyhow::bail!("the last answer was {answer:?}"),
+        }
     })?;
     stage.count("moves between shards", moves);
     ending::judge(stage, cluster, [light]).map(|()| moves)

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use flowstone_batch::{Limits, batches, records};
+use flowstone_client::Error;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::ProduceRequest;
 
 use super::admin;
 use crate::client::{
-    Client, ClientError, PRODUCE_VERSION, Produced, Wanted, fetch, offsets, plain_batch,
-    produce_request, produced,
+    Client, PRODUCE_VERSION, Produced, Wanted, fetch, offsets, plain_batch, produce_request,
+    produced,
 };
 use crate::stage::Cluster;
 
@@ -28,12 +29,7 @@ pub fn request(topic: &str, value: &str, acks: Acks) -> ProduceRequest {
 }
 
 /// Sends one record, once.
-pub fn send(
-    client: &mut Client,
-    topic: &str,
-    value: &str,
-    acks: Acks,
-) -> Result<Produced, ClientError> {
+pub fn send(client: &mut Client, topic: &str, value: &str, acks: Acks) -> Result<Produced, Error> {
     Ok(produced(&client.ask(PRODUCE_VERSION, &request(topic, value, acks))?))
 }
 
