@@ -1,12 +1,14 @@
 //! The ledger of `swarm` sees each kind of fault, and the shortest histories of past faults pass.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_batch::{BatchBuilder, Limits, Record, records};
 use flowstone_history::RecordId;
 use flowstone_simulator::scenarios::swarm::ledger::{
-    Acks, Excuse, Expected, Ledger, Receipt, Sent, Service, Subject, TopicPartition, Verdict,
+    ANY_OFFSET, Acks, Excuse, Expected, Ledger, Receipt, Sent, Service, Subject, TopicPartition,
+    Verdict,
 };
 use flowstone_simulator::scenarios::swarm::{History, replay};
 use flowstone_types::{Instant, Offset, Timestamp};
@@ -20,6 +22,17 @@ const SENT: Sent = Sent {
     key: None,
     value: Some(Bytes::from_static(b"v")),
 };
+const LOST: &str = "Kept: a record with acks=All is lost";
+const ALWAYS: Range<Instant> = Instant(0)..Instant::NEVER;
+const ANY_RECORD: Excuse = Excuse::of(T, "a fault", ANY_OFFSET, ALWAYS);
+
+fn value() -> Sent {
+    Sent { key: Some("a".into()), ..SENT }
+}
+
+fn tombstone() -> Sent {
+    Sent { value: None, ..value() }
+}
 
 fn second(number: u64) -> Instant {
     Instant(0).after(Duration::from_secs(number))
@@ -29,16 +42,24 @@ const fn id(number: u32) -> RecordId {
     RecordId { producer: 1, number }
 }
 
-/// Broker 1 acknowledges the offset `n` in the second `n`.
+/// Broker 1 acknowledges the offset `n` just after the second `n`.
 fn receipt(offset: i64, acks: Acks) -> Receipt {
-    Receipt { at: second(offset as u64), acks, broker: 1, offset: Some(offset) }
+    let at = second(offset as u64).after(Duration::from_millis(1));
+    Receipt { at, acks, broker: 1, offset: Some(offset) }
+}
+
+/// Sends the record with this number in the second `at`, and gets this offset for it.
+fn write(ledger: &mut Ledger, number: u32, sent: Sent, at: u64, offset: i64) {
+    ledger.sending(id(number), sent, second(at));
+    let receipt = Receipt { offset: Some(offset), ..receipt(at as i64, Acks::All) };
+    ledger.acknowledged(id(number), receipt);
 }
 
 /// The number of each record is its offset.
 fn ledger(acks: Acks, records: impl IntoIterator<Item = Sent>) -> Ledger {
     let mut ledger = Ledger::default();
     for (number, sent) in (0..).zip(records) {
-        ledger.sending(id(number), sent);
+        ledger.sending(id(number), sent, second(number.into()));
         ledger.acknowledged(id(number), receipt(number.into(), acks));
     }
     ledger
@@ -59,8 +80,8 @@ fn breaks<T: std::fmt::Debug>(verdict: Result<T, String>, rule: &str) {
 fn an_excuse_covers_a_lost_record_but_no_moved_or_doubled_one() {
     let mut ledger = ledger(Acks::All, [SENT; 2]);
     assert_eq!(judge(&mut ledger, &[(0, 0), (1, 1)]), Ok(()));
-    breaks(judge(&mut ledger, &[(1, 1)]), "Kept: a record with acks=All is lost");
-    ledger.excuse(Excuse::all("a fault"), second(2));
+    breaks(judge(&mut ledger, &[(1, 1)]), LOST);
+    ledger.excuse(ANY_RECORD, second(2));
     assert_eq!(judge(&mut ledger, &[(1, 1)]), Ok(()));
     for log in [&[(0, 0), (2, 1)][..], &[(0, 1)], &[(0, 0), (1, 1), (2, 1)]] {
         breaks(judge(&mut ledger, log), "Kept: a record is moved or doubled");
@@ -69,34 +90,35 @@ fn an_excuse_covers_a_lost_record_but_no_moved_or_doubled_one() {
 
 #[test]
 fn an_excuse_covers_only_its_scope_and_is_counted() {
-    let all = Excuse::all("a fault");
     let others = [
-        Excuse::of(TopicPartition { index: 1, ..T }, "a fault"),
-        Excuse { broker: Some(2), ..all.clone() },
-        Excuse { acks: Acks::Zero, ..all.clone() },
-        Excuse { offsets: 0..1, ..all.clone() },
-        Excuse { subject: Subject::Commits("g"), ..all.clone() },
-        Excuse { subject: Subject::Transactions, ..all.clone() },
+        Excuse { partition: TopicPartition { index: 1, ..T }, ..ANY_RECORD },
+        Excuse { broker: Some(2), ..ANY_RECORD },
+        Excuse { acks: Acks::Zero, ..ANY_RECORD },
+        Excuse { offsets: 0..1, ..ANY_RECORD },
+        Excuse { times: second(0)..second(1), ..ANY_RECORD },
+        Excuse { times: second(2)..Instant::NEVER, ..ANY_RECORD },
+        Excuse { subject: Subject::Commits("g"), ..ANY_RECORD },
+        Excuse { subject: Subject::Transactions, ..ANY_RECORD },
     ];
     let mut ledger = ledger(Acks::One, [SENT; 2]);
-    ledger.excuse(all.clone(), second(0));
-    ledger.close_excuses(second(1));
+    ledger.excuse(ANY_RECORD, second(0));
+    ledger.note_calm(second(1));
     for other in others {
         ledger.excuse(other, second(2));
     }
     breaks(judge(&mut ledger, &[(0, 0)]), "Kept");
     assert!(ledger.used_excuses().is_empty());
-    ledger.excuse(all, second(5));
+    ledger.excuse(ANY_RECORD, second(5));
     assert_eq!(judge(&mut ledger, &[(0, 0)]), Ok(()));
     assert!(ledger.used_excuses().contains("a fault"));
     // A copy that is older than the excuse must have the record.
-    breaks(ledger.judge_copy(T, &[(0, id(0))], second(4)), "Kept");
+    breaks(ledger.judge_backup(T, &[(0, id(0))], second(4)..second(6)), "Kept");
 }
 
 #[test]
 fn a_record_that_was_read_stays_although_its_acknowledgement_is_excused() {
     let mut ledger = ledger(Acks::One, [SENT]);
-    ledger.excuse(Excuse { acks: Acks::One, ..Excuse::all("a fault") }, second(1));
+    ledger.excuse(Excuse { acks: Acks::One, ..ANY_RECORD }, second(1));
     assert_eq!(judge(&mut ledger, &[]), Ok(()));
     ledger.delivered(id(0), receipt(0, Acks::All), false);
     breaks(judge(&mut ledger, &[]), "Kept: a record that was read is lost");
@@ -110,7 +132,7 @@ fn a_consumer_gets_only_what_was_sent_and_committed() {
         records(&batch.build(), &Limits::default()).unwrap().next().unwrap().unwrap()
     };
     let mut ledger = Ledger::default();
-    ledger.sending(id(0), Sent { is_transactional: true, ..SENT });
+    ledger.sending(id(0), Sent { is_transactional: true, ..SENT }, second(0));
     assert_eq!(ledger.identify(T, &record(0, b"v"), false), Ok(id(0)));
     breaks(
         ledger.identify(T, &record(0, b"v"), true),
@@ -131,9 +153,9 @@ fn a_group_has_its_last_commit_or_an_unanswered_one_and_goes_back_only_as_far_as
         ledger.committed(place, offset, Some(receipt(offset, Acks::All)));
     }
     assert_eq!([3, 100].map(|it| ledger.judge_offset(place, Some(it))), [Ok(()), Ok(())]);
-    ledger.excuse(Excuse::of(T, "a loss of records"), second(101));
+    ledger.excuse(ANY_RECORD, second(101));
     breaks(ledger.judge_offset(place, Some(50)), "Kept: a committed offset is lost");
-    ledger.excuse(Excuse { offsets: 60..i64::MAX, ..Excuse::all("a fork") }, second(101));
+    ledger.excuse(Excuse::of_commits(place, "a fork", 60..i64::MAX, ALWAYS), second(101));
     assert_eq!(ledger.judge_offset(place, Some(60)), Ok(()));
     breaks(ledger.judge_offset(place, Some(50)), "Kept: a committed offset is lost");
     breaks(ledger.judge_offset(place, Some(101)), "Kept: a committed offset skips");
@@ -146,15 +168,109 @@ fn removed_records_deleted_keys_and_refused_readers_stay_gone() {
         ledger(Acks::All, [keyed("a"), Sent { value: None, ..keyed("a") }, keyed("b")]);
     assert_eq!(judge(&mut ledger, &[(2, 2)]), Ok(()));
     breaks(judge(&mut ledger, &[]), "Kept");
-    breaks(ledger.judge_copy(T, &[(0, id(0)), (2, id(2))], second(3)), "Gone: a deleted key");
-    ledger.removed(&Excuse::all("a trim"), second(3));
+    breaks(ledger.judge_copy(T, &[(0, id(0)), (2, id(2))]), "Gone: a deleted key");
+    ledger.removed(&Excuse::of(T, "a trim", 0..3, ALWAYS), second(3));
     breaks(judge(&mut ledger, &[(2, 2)]), "Gone: a record is back after a trim");
-    ledger.sending(id(3), SENT);
+    ledger.sending(id(3), SENT, second(3));
     ledger.turned_down(id(3), second(4));
     breaks(judge(&mut ledger, &[(3, 3)]), "Gone: a record is back after an error");
     assert_eq!(ledger.judge_reader("t", "anna", "copy"), Ok(()));
     ledger.refuse("t", "anna", "a revocation");
     breaks(ledger.judge_reader("t", "anna", "copy"), "Gone: a user reads");
+}
+
+#[test]
+fn compaction_excuses_a_value_only_if_the_log_has_a_later_one() {
+    let mut ledger = ledger(Acks::All, [value(), value()]);
+    ledger.sending(id(2), value(), second(2));
+    assert_eq!(judge(&mut ledger, &[(1, 1)]), Ok(()));
+    assert_eq!(judge(&mut ledger, &[(2, 2)]), Ok(()));
+    breaks(judge(&mut ledger, &[(0, 0)]), LOST);
+    breaks(judge(&mut ledger, &[]), LOST);
+    breaks(ledger.judge_copy(T, &[]), LOST);
+}
+
+#[test]
+fn an_unanswered_tombstone_excuses_a_missing_key_but_not_an_older_value() {
+    let mut ledger = ledger(Acks::All, [value(), value()]);
+    ledger.sending(id(2), tombstone(), second(2));
+    assert_eq!(judge(&mut ledger, &[]), Ok(()));
+    breaks(judge(&mut ledger, &[(0, 0)]), LOST);
+    ledger.turned_down(id(2), second(3));
+    breaks(judge(&mut ledger, &[]), LOST);
+}
+
+#[test]
+fn an_aborted_tombstone_excuses_nothing() {
+    let mut ledger = ledger(Acks::All, [value()]);
+    ledger.sending(id(1), Sent { is_transactional: true, ..tombstone() }, second(1));
+    breaks(judge(&mut ledger, &[]), LOST);
+    ledger.committing(id(1));
+    assert_eq!(judge(&mut ledger, &[]), Ok(()));
+}
+
+#[test]
+fn an_earlier_tombstone_may_arrive_late_only_until_the_cluster_is_calm() {
+    let mut ledger = Ledger::default();
+    ledger.sending(id(0), tombstone(), second(0));
+    ledger.note_calm(second(1));
+    write(&mut ledger, 1, value(), 2, 0);
+    ledger.note_calm(second(9));
+    assert_eq!(judge(&mut ledger, &[]), Ok(()));
+    write(&mut ledger, 2, value(), 10, 2);
+    breaks(judge(&mut ledger, &[]), LOST);
+}
+
+#[test]
+fn a_tombstone_of_a_lost_log_excuses_no_later_value_at_a_lower_offset() {
+    let mut ledger = Ledger::default();
+    write(&mut ledger, 0, tombstone(), 0, 50);
+    write(&mut ledger, 1, value(), 1, 0);
+    breaks(judge(&mut ledger, &[]), LOST);
+}
+
+#[test]
+fn a_tombstone_after_a_backup_excuses_nothing_in_it() {
+    let mut ledger = ledger(Acks::All, [value()]);
+    write(&mut ledger, 1, tombstone(), 5, 1);
+    assert_eq!(ledger.judge_backup(T, &[], second(1)..second(6)), Ok(()));
+    breaks(ledger.judge_backup(T, &[], second(1)..second(4)), LOST);
+}
+
+#[test]
+fn a_record_without_an_offset_is_not_replaced_by_one_that_was_acknowledged_before() {
+    for (sent, rule) in [(value(), "Kept"), (tombstone(), "Gone: a deleted key is back")] {
+        let mut ledger = ledger(Acks::All, [value()]);
+        ledger.sending(id(1), sent, second(1));
+        ledger.acknowledged(id(1), Receipt { offset: None, ..receipt(1, Acks::Zero) });
+        breaks(judge(&mut ledger, &[(0, 0)]), rule);
+        write(&mut ledger, 2, value(), 2, 2);
+        assert_eq!(judge(&mut ledger, &[(2, 2)]), Ok(()));
+    }
+}
+
+#[test]
+fn a_retention_ends_before_the_first_young_record_whatever_follows_it() {
+    let records = [1, 9, 1].map(|ms| Sent { time: Timestamp(ms), ..SENT });
+    let ledger = ledger(Acks::All, records);
+    assert_eq!(ledger.first_offset_since(T, Timestamp(9)), Some(1));
+    assert_eq!(ledger.first_offset_since(T, Timestamp(10)), None);
+}
+
+#[test]
+fn a_deletion_excuses_no_record_and_no_commit_of_the_new_topic() {
+    let mut ledger = ledger(Acks::All, [SENT]);
+    let place = (T, "g");
+    let times = Instant(0)..second(4);
+    ledger.committed(place, 3, Some(receipt(3, Acks::All)));
+    ledger.excuse(Excuse::of(T, "a deletion", ANY_OFFSET, times.clone()), second(4));
+    ledger.excuse(Excuse::of_commits(place, "a deletion", ANY_OFFSET, times), second(4));
+    assert_eq!(judge(&mut ledger, &[]), Ok(()));
+    assert_eq!(ledger.judge_offset(place, None), Ok(()));
+    write(&mut ledger, 1, SENT, 5, 0);
+    ledger.committed(place, 5, Some(receipt(5, Acks::All)));
+    breaks(judge(&mut ledger, &[]), LOST);
+    breaks(ledger.judge_offset(place, None), "Kept: a committed offset is lost");
 }
 
 #[test]

@@ -10,6 +10,7 @@ use flowstone_runtime::{deadline, now, sleep};
 use super::clients::{Producer, Style};
 use super::ledger::TopicPartition;
 use super::run::{Client, Run};
+use super::table::Kind;
 use super::{UNDISTURBED, backups, commands, consumers, copies, groups, guests, registry};
 use crate::scenarios::transactions::mirrored::read;
 
@@ -79,6 +80,24 @@ pub async fn audit(run: &Run) {
     run.clients.hold().await;
     judge(run).await;
     run.clients.release();
+}
+
+/// Judges the active site before a command removes records, since its excuse would also cover an earlier loss.
+///
+/// That waits for the end of all faults. So it plays the rest of each fault again, for the command to meet.
+pub async fn audit_before_removal(run: &Run) {
+    let remaining = run.faults.remaining_steps();
+    run.until_calm().await;
+    run.clients.hold().await;
+    judge(run).await;
+    run.clients.resume();
+    // The excuses of these faults must also hold for a new topic of the same name.
+    run.calm_watermarks.take();
+    for step in remaining {
+        if let Kind::Fault(begin) = step.row.kind {
+            begin(run, step);
+        }
+    }
 }
 
 /// Judges the active site, whose clients are held.

@@ -1,6 +1,7 @@
 //! A backup that runs once, and its restores beside the originals. And a continuous backup, which ends in another cluster.
 
 use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::time::Duration;
 
 use flowstone_backup::{CommandError, restore, run as backup};
@@ -37,12 +38,20 @@ pub struct Backups {
     restores: Cell<u32>,
 }
 
-/// A backup of these partitions, with all that was acknowledged with `acks=all` before this time.
+/// A backup of some partitions.
 #[derive(Clone)]
 struct Archive {
     bucket: Bucket,
     partitions: Vec<TopicPartition>,
-    at: Instant,
+    /// It has all that was acknowledged before these times, and nothing that was sent after them.
+    made: Range<Instant>,
+}
+
+impl Archive {
+    /// What it has now.
+    fn snapshot(self) -> Self {
+        Self { bucket: self.bucket.snapshot(), made: self.made.start..now(), ..self }
+    }
 }
 
 impl Backups {
@@ -100,11 +109,12 @@ pub async fn back_up(run: &Run) {
     run.until_calm().await;
     let archive = new_archive(run);
     run.insist("a backup", async |_| perform(run, &archive.bucket, once()).await).await;
-    run.backups.finished.replace(Some(archive));
+    run.backups.finished.replace(Some(archive.snapshot()));
 }
 
 fn new_archive(run: &Run) -> Archive {
-    Archive { bucket: Bucket::default(), partitions: run.partitions(), at: run.replicated_until() }
+    let made = run.replicated_until()..Instant::NEVER;
+    Archive { bucket: Bucket::default(), partitions: run.partitions(), made }
 }
 
 pub async fn restore_copy(run: &Run, step: Step) -> Option<()> {
@@ -136,7 +146,7 @@ async fn restore_beside(
     .await?;
     for &partition in archive.partitions.iter().filter(|it| it.topic == topic) {
         let log = run.insist("a read", async |it| read_log(run, it, &name, partition).await).await;
-        run.judge(|ledger| ledger.judge_copy(partition, &log, archive.at));
+        run.judge(|ledger| ledger.judge_backup(partition, &log, archive.made.clone()));
     }
     guests::judge(run, topic, &name).await;
     Some(())
@@ -151,7 +161,7 @@ async fn begin(run: &Run) -> Archive {
     while !archive.bucket.has_manifest() {
         run.wait_again(began, "a backup writes no manifest".to_owned()).await;
     }
-    Archive { bucket: archive.bucket.snapshot(), ..archive }
+    archive.snapshot()
 }
 
 pub async fn start(run: &Run) {

@@ -107,8 +107,13 @@ impl Clients {
     /// Starts them again, with new connections and producer ids. Consumers read everything again.
     pub fn release(&self) {
         self.generation.update(|it| it + 1);
-        self.claims.take();
         self.positions.take();
+        self.resume();
+    }
+
+    /// Lets them go on where they have stopped.
+    pub fn resume(&self) {
+        self.claims.take();
         self.is_held.set(false);
     }
 
@@ -413,7 +418,7 @@ impl<'a> Producer<'a> {
             sent.value.as_deref(),
             &[("id", Some(&id.value(0)))],
         );
-        ledger.sending(id, sent);
+        ledger.sending(id, sent, now());
         (id, batch.build())
     }
 }

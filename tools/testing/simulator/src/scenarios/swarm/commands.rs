@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use flowstone_client::{Configs, Error, NewTopic, check};
 use flowstone_metadata::{Image, ResourceKind, raw};
-use flowstone_runtime::{now, random_u64, sleep};
-use flowstone_types::{Instant, NodeId, Offset, Uuid};
+use flowstone_runtime::{now, random_u64, sleep, wall_clock};
+use flowstone_types::{Instant, NodeId, Offset, Timestamp, Uuid};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::{CreateTopicsRequest, ElectLeadersRequest};
 use flowstone_wire::undelete::{BrokerLogs, Deleted, Undelete};
 
-use super::audit::audit;
+use super::audit::{audit, audit_before_removal};
 use super::consumers::EARLIEST;
 use super::history::Step;
-use super::ledger::{Excuse, Subject, TopicPartition};
+use super::ledger::{ANY_OFFSET, Excuse, TopicPartition};
 use super::report::{Irreversible, reached};
 use super::run::{Client, Run};
 use super::site::SECOND_DISK;
 use super::table::{Kind, Row};
-use super::{copies, registry};
+use super::{copies, groups, registry};
 use crate::client::{
     alteration, delete_by_id_request, delete_records_request, elect_request, move_request,
     reassignment,
@@ -32,6 +32,10 @@ const TIMEOUT_MS: i32 = 1_000;
 const ELECTION_TIMEOUT_MS: i32 = 1_400;
 /// The timestamp with which ListOffsets asks for the first offset on the leader's disk.
 const LOCAL_START: i64 = -4;
+/// The `retention.ms` with which records expire.
+const SHORT_RETENTION_MS: i64 = 2_000;
+/// All brokers of a calm cluster apply a config this soon after the controller's response.
+const CONFIG_APPLIED_MS: i64 = 500;
 
 pub async fn create_topics(run: &Run) {
     run.faults.watch_store(run);
@@ -230,7 +234,8 @@ pub async fn trim(run: &Run, step: Step) -> Option<()> {
         let start = client.offsets(topic, &[0], EARLIEST).await?[&0];
         let end = client.offsets(topic, &[0], -1).await?[&0];
         let offset = end.min(*asked.get_or_init(|| start.midpoint(end)));
-        let scope = Excuse { offsets: 0..offset, ..Excuse::of(partition, "a trim") };
+        // Consumers may get these records until each replica has heard of the trim.
+        let scope = Excuse::of(partition, "a trim", 0..offset, Instant(0)..Instant::NEVER);
         run.excuse(scope.clone());
         let request = delete_records_request(topic, 0, offset).with_timeout_ms(TIMEOUT_MS);
         let leader = client.topic(topic).await?.partitions[0].leader;
@@ -255,14 +260,16 @@ pub async fn trim(run: &Run, step: Step) -> Option<()> {
 
 pub async fn shorten_retention(run: &Run, step: Step) -> Option<()> {
     let topic = Some(step.topic).filter(|it| *it != "compacted")?;
+    audit_before_removal(run).await;
     expire(run, topic, Offset::ZERO).await;
     Some(())
 }
 
 /// Shortens the retention of a topic for a while, and at least until its first partition has lost the records below `end`.
+/// The caller must have audited the topic.
 pub async fn expire(run: &Run, topic: &'static str, end: Offset) {
     run.tell(format_args!("shorten the retention of {topic}"));
-    configure(run, topic, &[("retention.ms", "2000")]).await;
+    configure(run, topic, &[("retention.ms", &SHORT_RETENTION_MS.to_string())]).await;
     // A broker with a fault may still send the first request to the controller.
     run.until_calm().await;
     let began = now();
@@ -271,26 +278,40 @@ pub async fn expire(run: &Run, topic: &'static str, end: Offset) {
         run.wait_again(began, format!("expired records stay: {first}")).await;
     }
     configure(run, topic, &[("retention.ms", "-1")]).await;
-    run.partitions_of(topic).for_each(|it| run.excuse(Excuse::of(it, "retention")));
+    let expired_before = Timestamp(wall_clock().0 + CONFIG_APPLIED_MS - SHORT_RETENTION_MS);
+    run.until_calm().await;
+    for partition in run.partitions_of(topic) {
+        let first_young = run.ledger.borrow().first_offset_since(partition, expired_before);
+        // Each replica applies the retention by itself.
+        let start = run.site().replicas(partition).map(|it| it.start.0).max().unwrap_or(0);
+        let offsets = 0..first_young.map_or(start, |it| it.min(start));
+        run.excuse(Excuse::of(partition, "retention", offsets, Instant(0)..now()));
+    }
 }
 
 /// Deletes a topic, and creates another one with its name.
 pub async fn create_again(run: &Run, step: Step) -> Option<()> {
     let topic = step.topic;
     let id = run.site().image().topics.named(step.topic)?.id;
+    audit_before_removal(run).await;
     run.tell(format_args!("delete {topic}, and create it again"));
-    let times = Instant(0)..now();
+    let asked_at = now();
     run.clients.hold().await;
     run.insist("DeleteTopics", async |client| delete_topic(client, topic, id).await).await;
     reached(Irreversible::TopicDeletion);
     create(run, topic).await;
+    // A broker that has not heard of the deletion would acknowledge records and commits for the deleted topic.
+    let began = now();
+    while run.site().has_broker_that_knows(id) {
+        run.wait_again(began, format!("a broker keeps the deleted topic {topic}")).await;
+    }
     for partition in run.partitions_of(topic) {
-        let excuse = Excuse {
-            subject: Subject::Everything,
-            ..Excuse::of(partition, "the deletion of its topic")
-        };
-        run.ledger.borrow_mut().removed(&Excuse { times: times.clone(), ..excuse.clone() }, now());
-        run.excuse(excuse);
+        let name = "the deletion of its topic";
+        let before = |end| Excuse::of(partition, name, ANY_OFFSET, Instant(0)..end);
+        // A record with `acks=0` that was sent while the clients stopped may be in the new topic.
+        run.ledger.borrow_mut().removed(&before(asked_at), now());
+        run.excuse(before(now()));
+        groups::excuse(run, partition, name, Instant(0)..now());
     }
     run.kafka.take();
     run.clients.release();
@@ -364,7 +385,7 @@ pub async fn switch_tiering(run: &Run, _: Step) -> Option<()> {
             let replicas = leaders.filter_map(|(_, id)| run.site().replica(partition, id));
             let start = replicas.map(|it| it.local_start.0).fold(present, i64::max);
             let offsets = 0..before.map_or(start, |it| start.min(it.high_watermark.0));
-            run.excuse(Excuse { offsets, ..Excuse::of(partition, "the end of tiering") });
+            run.excuse(Excuse::of(partition, "the end of tiering", offsets, Instant(0)..now()));
         }
         reached(Irreversible::EndOfTiering);
     }

@@ -21,7 +21,7 @@ use super::consumers::EARLIEST;
 use super::disasters::halt;
 use super::groups::{self, LOCAL_GROUP, TRAVELLING_GROUP};
 use super::history::Step;
-use super::ledger::{Excuse, Subject, TopicPartition};
+use super::ledger::{ANY_OFFSET, Excuse, Subject, TopicPartition};
 use super::mirror_commands::{give_back, promote, report_equal, returning};
 use super::registry::{self, SCHEMAS};
 use super::report::{Irreversible, reached};
@@ -207,11 +207,10 @@ pub async fn rebuild_site(run: &Run, step: Step) -> Option<()> {
         member.replace_disk(&run.control).await;
     }
     lost.forget_metadata();
-    if run.active.get() == 1 {
-        run.excuse(Excuse {
-            subject: Subject::Commits(LOCAL_GROUP),
-            ..Excuse::all("the loss of all disks")
-        });
+    for partition in run.partitions().into_iter().filter(|_| run.active.get() == 1) {
+        let place = (partition, LOCAL_GROUP);
+        let times = Instant(0)..now();
+        run.excuse(Excuse::of_commits(place, "the loss of all disks", ANY_OFFSET, times));
     }
     Some(())
 }
@@ -220,7 +219,9 @@ pub async fn rebuild_site(run: &Run, step: Step) -> Option<()> {
 async fn excuse_what_copy_lacks(run: &Run) {
     let name = "a forced promotion";
     for excuse in run.copies.diverged.take() {
-        run.excuse(Excuse { subject: Subject::Everything, ..excuse });
+        let times = excuse.times.start..now();
+        groups::excuse(run, excuse.partition, excuse.name, times.clone());
+        run.excuse(Excuse { times, ..excuse });
     }
     let committed = ask_copy(run, "OffsetFetch", async |client| {
         let coordinator = client.coordinator(TRAVELLING_GROUP).await?;
@@ -238,9 +239,8 @@ async fn excuse_what_copy_lacks(run: &Run) {
             (Subject::Commits(LOCAL_GROUP), end),
         ];
         for (subject, floor) in floors {
-            let offsets = floor..i64::MAX;
-            let times = Instant(0)..now();
-            run.excuse(Excuse { subject, offsets, times, ..Excuse::of(partition, name) });
+            let excuse = Excuse::of(partition, name, floor..i64::MAX, Instant(0)..now());
+            run.excuse(Excuse { subject, ..excuse });
         }
     }
     excuse_records_of_copy(run).await;
@@ -262,8 +262,9 @@ async fn excuse_what_copy_lacks(run: &Run) {
 async fn excuse_records_of_copy(run: &Run) {
     for partition in run.partitions() {
         let start = offset_of_copy(run, partition, EARLIEST, IsolationLevel::ReadUncommitted).await;
-        let excuse = Excuse::of(partition, "a copy has its own log start");
-        run.ledger.borrow_mut().excuse_revival(&Excuse { offsets: start..i64::MAX, ..excuse });
+        let name = "a copy has its own log start";
+        let excuse = Excuse::of(partition, name, start..i64::MAX, Instant(0)..now());
+        run.ledger.borrow_mut().excuse_revival(&excuse);
     }
 }
 
@@ -478,7 +479,7 @@ pub async fn judge_mirror(run: &Run) {
             ask_copy(run, "a read", async |it| read_log(run, it, partition.topic, partition).await)
                 .await;
         let dishonest = |why| format!("Honest: the mirror reports an equal copy: {why}");
-        run.judge(|ledger| ledger.judge_copy(partition, &log, Instant::NEVER).map_err(dishonest));
+        run.judge(|ledger| ledger.judge_copy(partition, &log).map_err(dishonest));
     }
 }
 

@@ -8,6 +8,7 @@ use flowstone_segments::{Part, names};
 use flowstone_types::Offset;
 use flowstone_wire::ErrorCode;
 
+use super::audit::audit_before_removal;
 use super::commands::{configure, expire};
 use super::history::Step;
 use super::ledger::TopicPartition;
@@ -93,6 +94,8 @@ async fn overwrite(run: &Run, member: &Member, place: &Place, byte: u8) {
 pub async fn lose_object(run: &Run, _: Step) -> Option<()> {
     let site = run.site();
     let partition = TopicPartition::first("tiered");
+    run.until_calm().await;
+    audit_before_removal(run).await;
     sleep(UNDISTURBED).await;
     run.until_calm().await;
     let state = site.leading_replica(partition).filter(|_| site.is_tiered(partition.topic))?;

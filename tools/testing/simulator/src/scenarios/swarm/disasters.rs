@@ -17,7 +17,7 @@ use flowstone_wire::topic_name;
 use super::commands::{configure, local_start};
 use super::faults::Harm;
 use super::history::Step;
-use super::ledger::{Acks, Excuse, Subject};
+use super::ledger::{ANY_OFFSET, Acks, Excuse};
 use super::report::{Irreversible, reached};
 use super::run::{Run, TICK};
 use super::site::SECOND_DISK;
@@ -39,7 +39,7 @@ pub async fn halt(run: &Run) {
     let site = run.site();
     site.is_supervised.set(false);
     run.note_trouble(Trouble::Other);
-    run.excuse_recent(Excuse { acks: Acks::One, ..Excuse::all("acks=1 to a broker that fails") });
+    run.excuse_unreplicated("acks=1 to a broker that fails", Acks::One, None);
     for member in &site.members {
         run.crash(member);
     }
@@ -88,7 +88,8 @@ pub async fn remove_directory(run: &Run, step: Step) -> Option<()> {
     let offsets = local_start(run, step.partition()).await..i64::MAX;
     let member = stop_calmly(run, step, Member::is_broker).await?;
     if is_alone {
-        run.excuse(Excuse { offsets, ..Excuse::of(step.partition(), "the loss of the only disk") });
+        let times = Instant(0)..now();
+        run.excuse(Excuse::of(step.partition(), "the loss of the only disk", offsets, times));
         run.site().witness().dismiss();
     }
     remove(run, member, Path::new(DATA).join(step.partition().to_string())).await;
@@ -151,17 +152,23 @@ pub async fn restore_disks(run: &Run, step: Step) -> Option<()> {
 /// The same with snapshots that all disks take at one moment. The tiered store stays as it is.
 pub async fn restore_snapshots(run: &Run, step: Step) -> Option<()> {
     let site = run.site();
-    let times = now().before(Duration::from_secs(1))..Instant::NEVER;
+    let name = "an older copy of the disks";
+    let since = now().before(Duration::from_secs(1));
+    let copied: Vec<_> =
+        run.partitions().into_iter().map(|it| (it, run.replicated_below(it))).collect();
     run.tell("copy all disks");
     let copies: Vec<_> = site.members.iter().map(|it| run.control.image(it.machine)).collect();
-    run.excuse_recent(Excuse { acks: Acks::One, ..Excuse::all("an older copy of the disks") });
+    run.excuse_unreplicated(name, Acks::One, None);
     if !site.is_supervised.get() {
         resume(run).await;
     }
     sleep(step.length.min(START)).await;
     run.tell("restore all disks");
     halt(run).await;
-    run.excuse(Excuse { times, ..Excuse::all("an older copy of the disks") });
+    for (partition, copied_below) in copied {
+        run.excuse(Excuse::of(partition, name, copied_below..i64::MAX, since..now()));
+        groups::excuse(run, partition, name, since..now());
+    }
     let last_epoch = run
         .partitions_of("tiered")
         .filter_map(|it| site.partition(it))
@@ -184,8 +191,8 @@ pub async fn restore_snapshots(run: &Run, step: Step) -> Option<()> {
         restore_tiered(run, last_epoch).await;
     }
     for partition in run.partitions_of("tiered").filter(|_| run.has("early-clients")) {
-        let times = started_at..now();
-        run.excuse(Excuse { acks: Acks::Zero, times, ..Excuse::of(partition, BEHIND_STORE) });
+        let excuse = Excuse::of(partition, BEHIND_STORE, ANY_OFFSET, started_at..now());
+        run.excuse(Excuse { acks: Acks::Zero, ..excuse });
     }
     run.clients.release();
     Some(())
@@ -277,21 +284,17 @@ pub async fn lose_all_disks(run: &Run, _: Step) -> Option<()> {
     let site = run.site();
     run.until_calm().await;
     let backup = back_up(&run.control, &site.voters().cloned().collect::<Vec<_>>()).await;
-    let all = Excuse::all("the loss of all disks");
-    let mut excuses = Vec::new();
+    let mut lost = Vec::new();
     for partition in run.partitions() {
         let start = if partition.topic == "tiered" { local_start(run, partition).await } else { 0 };
-        excuses.push(Excuse { offsets: start..i64::MAX, ..Excuse::of(partition, all.name) });
+        lost.push((partition, start..i64::MAX));
     }
-    excuses.extend(
-        groups::all(run)
-            .into_iter()
-            .map(|it| Excuse { subject: Subject::Commits(it), ..all.clone() }),
-    );
     run.tell("lose all disks");
     halt(run).await;
-    for excuse in excuses {
-        run.excuse(excuse);
+    for (partition, offsets) in lost {
+        let name = "the loss of all disks";
+        run.excuse(Excuse::of(partition, name, offsets, Instant(0)..now()));
+        groups::excuse(run, partition, name, Instant(0)..now());
     }
     site.witness().dismiss();
     for member in &site.members {
@@ -336,8 +339,7 @@ async fn stop_calmly(run: &Run, step: Step, fits: impl Fn(&Member) -> bool) -> O
     run.tell(format_args!("{} of node {}", step.row.name, member.id));
     run.site().is_supervised.set(false);
     run.note_trouble(Trouble::Other);
-    let excuse = Excuse::all("acks=1 to a broker that fails");
-    run.excuse_recent(Excuse { broker: Some(member.id), acks: Acks::One, ..excuse });
+    run.excuse_unreplicated("acks=1 to a broker that fails", Acks::One, Some(member.id));
     run.crash(member);
     run.clients.hold().await;
     // The controller has replaced the broker by then.

@@ -12,7 +12,7 @@ use flowstone_types::{Instant, NodeId};
 
 use super::clients;
 use super::history::Step;
-use super::ledger::{Acks, Excuse};
+use super::ledger::Acks;
 use super::report::{Irreversible, reached};
 use super::run::Run;
 use super::site::SECOND_DISK;
@@ -78,6 +78,7 @@ pub struct Fault {
     pub node: Option<i32>,
     /// Whether it ends before Apache Kafka reacts.
     pub is_brief: bool,
+    step: Step,
     until: Instant,
 }
 
@@ -104,6 +105,12 @@ impl Faults {
 
     pub fn all(&self) -> Vec<Fault> {
         self.all.borrow().clone()
+    }
+
+    /// The steps of the faults that last, each with the rest of its length.
+    pub fn remaining_steps(&self) -> Vec<Step> {
+        let lasting = self.all().into_iter().filter(|it| it.until > now());
+        lasting.map(|it| Step { length: it.until.since(now()), ..it.step }).collect()
     }
 
     /// The last time at which there was a fault.
@@ -246,7 +253,8 @@ impl Faults {
         run.struck.borrow_mut().extend(node.filter(|_| !is_brief || harm == Harm::StalledDisk));
         let whom = node.map(|id| format!(" node {id}")).unwrap_or_default();
         run.tell(format_args!("{}{whom} for {:?}", step.row.name, step.length));
-        self.all.borrow_mut().push(Fault { harm, node, is_brief, until: now().after(step.length) });
+        let until = now().after(step.length);
+        self.all.borrow_mut().push(Fault { harm, node, is_brief, step, until });
         let starts_election = harm.is_silence() && step.length > run.history.quorum_fetch_timeout();
         let failed = node.filter(|_| !is_brief);
         let elects = failed.or(node.filter(|_| starts_election));
@@ -263,8 +271,7 @@ impl Faults {
             }
         }
         if failed.is_some() {
-            let excuse = Excuse::all("acks=1 to a broker that fails");
-            run.excuse_recent(Excuse { broker: node, acks: Acks::One, ..excuse });
+            run.excuse_unreplicated("acks=1 to a broker that fails", Acks::One, node);
         }
         self.advance(run);
         Some(())
@@ -359,10 +366,7 @@ pub fn make_flaky(run: &Run, step: Step) -> Option<()> {
     Victim { control, machine, others: &others, boot: &|| {}, stops: true }
         .disturb(Kinds::draw(control));
     run.struck.borrow_mut().extend(members.iter().map(|it| it.id));
-    run.excuse_recent(Excuse {
-        acks: Acks::Zero,
-        ..Excuse::all("acks=0 on a connection that breaks")
-    });
+    run.excuse_unreplicated("acks=0 on a connection that breaks", Acks::Zero, None);
     Some(())
 }
 

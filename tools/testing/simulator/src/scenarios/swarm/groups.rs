@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat;
+use std::ops::Range;
 use std::time::Duration;
 
 use flowstone_client::{Committed, Error, check, is_retriable};
 use flowstone_runtime::{now, sleep};
-use flowstone_types::{PartitionId, Uuid};
+use flowstone_types::{Instant, PartitionId, Uuid};
 use flowstone_wire::messages::consumer_group_heartbeat_request::TopicPartitions;
 use flowstone_wire::messages::share::{AskedGroup, DescribeShareGroupOffsetsRequest};
 use flowstone_wire::messages::{ConsumerGroupHeartbeatRequest, GroupId};
@@ -15,7 +16,7 @@ use futures_lite::future::zip;
 
 use super::audit::audit;
 use super::history::Step;
-use super::ledger::{Acks, Receipt, TopicPartition};
+use super::ledger::{ANY_OFFSET, Acks, Excuse, Receipt, TopicPartition};
 use super::run::{Client, Run};
 use crate::client::commit_request;
 use crate::share_requests::{ACCEPT, Sharer};
@@ -45,6 +46,13 @@ pub fn all(run: &Run) -> Vec<&'static str> {
 
 fn without_members(run: &Run) -> &'static [&'static str] {
     &[TRAVELLING_GROUP, LOCAL_GROUP][..if run.active.get() == 0 { 2 } else { 1 }]
+}
+
+/// Allows the loss of what all groups have committed for a partition in these times. Their earlier commits must stay.
+pub fn excuse(run: &Run, partition: TopicPartition, name: &'static str, times: Range<Instant>) {
+    for group in all(run) {
+        run.excuse(Excuse::of_commits((partition, group), name, ANY_OFFSET, times.clone()));
+    }
 }
 
 /// The committed offsets of a group, from its coordinator.

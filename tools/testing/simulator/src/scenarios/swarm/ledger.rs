@@ -18,6 +18,10 @@ use flowstone_types::{Instant, Timestamp};
 
 /// A replica that has caught up needs no failover to join the ISR.
 const JOINS_WITHIN: Duration = Duration::from_secs(2);
+/// A client has connected and sent a record within this time, and a calm cluster has then stored it or never will.
+const ARRIVES_WITHIN: Duration = Duration::from_secs(5);
+/// The offsets of an excuse that only its times can limit.
+pub const ANY_OFFSET: Range<i64> = 0..i64::MAX;
 
 /// A broken rule. The text begins with the rule and the kind of the fault, and has the details after a second colon.
 pub type Verdict = Result<(), String>;
@@ -71,7 +75,7 @@ pub struct Excuse {
     /// A fault by which Apache Kafka loses them too, or a command that asks for the loss.
     pub name: &'static str,
     /// Only those of this partition.
-    pub partition: Option<TopicPartition>,
+    pub partition: TopicPartition,
     /// Only those of this kind.
     pub subject: Subject,
     /// Only those that this broker has acknowledged.
@@ -80,15 +84,13 @@ pub struct Excuse {
     pub acks: Acks,
     /// Only the records at these offsets. A group may go back only to one of them.
     pub offsets: Range<i64>,
-    /// Only those that were promised in this time. An open end lasts until [`Ledger::close_excuses`].
+    /// Only those that were promised in this time. An open end lasts until [`Ledger::note_calm`].
     pub times: Range<Instant>,
 }
 
 /// What may be missing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Subject {
-    /// Records and commits.
-    Everything,
     /// All kinds of records.
     Records,
     /// The records of transactions.
@@ -98,24 +100,31 @@ pub enum Subject {
 }
 
 impl Excuse {
-    /// An open excuse for everything.
-    pub const fn all(name: &'static str) -> Self {
-        let offsets = 0..i64::MAX;
-        let times = Instant(0)..Instant::NEVER;
-        let subject = Subject::Everything;
-        Self { name, partition: None, subject, broker: None, acks: Acks::All, offsets, times }
+    /// For the records of a partition at these offsets that were promised in these times.
+    pub const fn of(
+        partition: TopicPartition,
+        name: &'static str,
+        offsets: Range<i64>,
+        times: Range<Instant>,
+    ) -> Self {
+        let subject = Subject::Records;
+        Self { name, partition, subject, broker: None, acks: Acks::All, offsets, times }
     }
 
-    /// An open excuse for the records of one partition.
-    pub fn of(partition: TopicPartition, name: &'static str) -> Self {
-        Self { partition: Some(partition), subject: Subject::Records, ..Self::all(name) }
+    /// For the commits of a group in these times. The group may go back to one of these offsets.
+    pub const fn of_commits(
+        (partition, group): (TopicPartition, &'static str),
+        name: &'static str,
+        offsets: Range<i64>,
+        times: Range<Instant>,
+    ) -> Self {
+        Self { subject: Subject::Commits(group), ..Self::of(partition, name, offsets, times) }
     }
 
     fn covers(&self, partition: TopicPartition, subject: Subject, receipt: Receipt) -> bool {
         let is_record = !matches!(subject, Subject::Commits(_));
-        self.partition.is_none_or(|it| it == partition)
-            && ([subject, Subject::Everything].contains(&self.subject)
-                || (is_record && self.subject == Subject::Records))
+        self.partition == partition
+            && (self.subject == subject || (is_record && self.subject == Subject::Records))
             && self.broker.is_none_or(|it| it == receipt.broker)
             && receipt.acks <= self.acks
             && receipt.offset.is_none_or(|offset| self.offsets.contains(&offset))
@@ -183,6 +192,9 @@ struct Ban {
 struct Record {
     id: RecordId,
     sent: Sent,
+    sent_at: Instant,
+    /// No broker appends it after this time.
+    arrives_until: Instant,
     /// Whether no `read_committed` consumer may get it: its producer has not asked to commit its transaction.
     is_void: bool,
     receipt: Option<Receipt>,
@@ -200,6 +212,11 @@ impl Record {
         self.promises().find_map(|it| it.offset)
     }
 
+    /// Whether it may have reached the log after `other`, by their times.
+    fn may_arrive_after(&self, other: &Self) -> bool {
+        other.sent_at < self.arrives_until
+    }
+
     const fn subject(&self) -> Subject {
         if self.sent.is_transactional { Subject::Transactions } else { Subject::Records }
     }
@@ -210,6 +227,8 @@ impl Record {
 pub struct Ledger {
     /// The number in a record's id is its index.
     records: Vec<Record>,
+    /// The records below this index are no longer on their way.
+    arrived_count: usize,
     /// The offsets that were sent for each partition and group, in order.
     commits: BTreeMap<(TopicPartition, &'static str), Vec<Commit>>,
     /// By topic and user.
@@ -233,11 +252,18 @@ impl Ledger {
     }
 
     /// The record with that id is about to be sent. Its only header must have the id, from [`RecordId::value`].
-    pub fn sending(&mut self, id: RecordId, sent: Sent) {
+    pub fn sending(&mut self, id: RecordId, sent: Sent, now: Instant) {
         assert_eq!(id, self.next_id(id.producer));
-        let is_void = sent.is_transactional;
-        let deliveries = Vec::new();
-        self.records.push(Record { id, sent, is_void, receipt: None, deliveries, removal: None });
+        self.records.push(Record {
+            id,
+            is_void: sent.is_transactional,
+            sent,
+            sent_at: now,
+            arrives_until: Instant::NEVER,
+            receipt: None,
+            deliveries: Vec::new(),
+            removal: None,
+        });
     }
 
     /// The producer of a record is about to commit its transaction.
@@ -247,7 +273,11 @@ impl Ledger {
 
     /// A record is acknowledged.
     pub fn acknowledged(&mut self, id: RecordId, receipt: Receipt) {
-        self.records[id.number as usize].receipt = Some(receipt);
+        let record = &mut self.records[id.number as usize];
+        record.receipt = Some(receipt);
+        if receipt.acks != Acks::Zero {
+            record.arrives_until = receipt.at;
+        }
     }
 
     /// The producer of a record has got an error that must be definite, because it would send the record again.
@@ -310,6 +340,12 @@ impl Ledger {
         self.records_of(partition).rev().find_map(|it| it.receipt?.offset)
     }
 
+    /// The lowest offset that was promised for a record with this timestamp or a later one.
+    pub fn first_offset_since(&self, partition: TopicPartition, time: Timestamp) -> Option<i64> {
+        let young = self.records_of(partition).filter(|it| it.sent.time >= time);
+        young.filter_map(Record::offset).min()
+    }
+
     /// The offset of the commit that was last acknowledged.
     pub fn last_commit(&self, place: (TopicPartition, &'static str)) -> Option<i64> {
         self.commits.get(&place)?.iter().rev().find_map(|it| it.receipt?.offset)
@@ -322,9 +358,15 @@ impl Ledger {
         }
     }
 
-    /// No excuse so far covers what is promised from now on.
-    pub fn close_excuses(&mut self, now: Instant) {
+    /// The cluster is calm. No excuse so far covers what is promised from now on, and no old request is on its way.
+    pub fn note_calm(&mut self, now: Instant) {
         self.excuses.iter_mut().for_each(|(it, _)| it.times.end = it.times.end.min(now));
+        while let Some(record) = self.records.get_mut(self.arrived_count)
+            && now.since(record.sent_at) > ARRIVES_WITHIN
+        {
+            record.arrives_until = record.arrives_until.min(now);
+            self.arrived_count += 1;
+        }
     }
 
     /// A command has removed the records that this excuse covers. They must not come back.
@@ -350,9 +392,7 @@ impl Ledger {
 
     /// The records of this partition and these offsets may come back, if they were removed in this time.
     pub fn excuse_revival(&mut self, scope: &Excuse) {
-        for record in
-            self.records.iter_mut().filter(|it| scope.partition == Some(it.sent.partition))
-        {
+        for record in self.records.iter_mut().filter(|it| scope.partition == it.sent.partition) {
             let is_covered = record.offset().is_none_or(|it| scope.offsets.contains(&it));
             if let Some(ban) =
                 record.removal.as_mut().filter(|it| is_covered && scope.times.contains(&it.since))
@@ -380,18 +420,28 @@ impl Ledger {
                 None => {}
             }
         }
-        self.judge_copy(partition, log, Instant::NEVER)
+        self.judge_copy(partition, log)
     }
 
-    /// Judges a copy of what a partition had at the time `at`. It may keep records that were removed from the partition.
-    pub fn judge_copy(&mut self, partition: TopicPartition, log: &Log, at: Instant) -> Verdict {
+    /// Judges a copy of what a partition has now. It may keep records that were removed from the partition.
+    pub fn judge_copy(&mut self, partition: TopicPartition, log: &Log) -> Verdict {
+        self.judge_backup(partition, log, Instant::NEVER..Instant::NEVER)
+    }
+
+    /// Judges a copy that was made in these times. It has all that was promised before them, and nothing that was sent after them.
+    pub fn judge_backup(
+        &mut self,
+        partition: TopicPartition,
+        log: &Log,
+        made: Range<Instant>,
+    ) -> Verdict {
+        let at = made.start;
         let mut found = BTreeMap::<RecordId, Vec<i64>>::new();
         let mut last_of_key = BTreeMap::new();
         for &(offset, id) in log {
+            let record = &self.records[id.number as usize];
             found.entry(id).or_default().push(offset);
-            last_of_key.extend(
-                self.records[id.number as usize].sent.key.as_ref().map(|key| (key, offset)),
-            );
+            last_of_key.extend(record.sent.key.as_ref().map(|key| (key, (offset, record))));
         }
         let mut history = PartitionHistory::default();
         let mut lost = Vec::new();
@@ -411,17 +461,18 @@ impl Ledger {
                 // An idempotent producer sends a record again whose acknowledgement it has missed.
                 let is_missing = offsets.is_empty()
                     || (is_delivery && !offsets.iter().any(|it| Some(*it) == promise.offset));
-                let revives_key =
-                    sent.value.is_none() && last_of_key.is_some() && last_of_key < promise.offset;
-                if offsets.is_empty() && !revives_key && self.is_replaced(record) {
+                if offsets.is_empty() && self.is_compacted(record, promise, last_of_key, &made) {
                     used.push("compaction");
                 } else if is_missing
                     && let Some(name) = self.excuse_for(partition, record.subject(), promise, at)
                 {
                     used.push(name);
-                } else if revives_key {
+                } else if let Some((back, _)) = last_of_key
+                    && offsets.is_empty()
+                    && sent.value.is_none()
+                {
                     return Err(format!(
-                        "Gone: a deleted key is back: {partition} at {last_of_key:?}, {record:?}"
+                        "Gone: a deleted key is back: {partition} at {back}, {record:?}"
                     ));
                 } else if offsets.is_empty() {
                     lost.push((is_delivery, promise));
@@ -564,17 +615,29 @@ impl Ledger {
         given.find(|(it, _)| it.covers(partition, subject, promise)).map(|(it, _)| it.name)
     }
 
-    /// Whether a record is a tombstone, or another record of its key may be behind it.
-    fn is_replaced(&self, record: &Record) -> bool {
+    /// Whether compaction accounts for a missing record. `last_of_key` is what the log has last of its key, with the offset.
+    fn is_compacted(
+        &self,
+        record: &Record,
+        promise: Receipt,
+        last_of_key: Option<(i64, &Record)>,
+        made: &Range<Instant>,
+    ) -> bool {
         let Sent { partition, key, value, .. } = &record.sent;
-        let is_behind = |other: &Record| {
-            let may_be_late = other.offset().is_none() || other.offset() > record.offset();
-            other.id != record.id
-                && !other.is_void
-                && other.sent.key == *key
-                && (other.id.number > record.id.number || may_be_late)
+        if let Some((offset, last)) = last_of_key {
+            return promise.offset.map_or(last.may_arrive_after(record), |own| offset > own);
+        }
+        let is_tombstone = |it: &&Record| it.sent.key == *key && it.sent.value.is_none();
+        let may_have_landed = |it: &&Record| {
+            let is_removed = it.removal.is_some_and(|ban| ban.since < made.start);
+            !it.is_void && !is_removed && it.sent_at < made.end
         };
-        value.is_none() || (key.is_some() && self.records_of(*partition).any(is_behind))
+        let may_be_later = |it: &Record| {
+            let offset = it.promises().filter_map(|it| it.offset).max();
+            it.may_arrive_after(record) && offset.is_none_or(|it| Some(it) > promise.offset)
+        };
+        let tombstones = self.records_of(*partition).filter(is_tombstone);
+        key.is_some() && (value.is_none() || tombstones.filter(may_have_landed).any(may_be_later))
     }
 }
 

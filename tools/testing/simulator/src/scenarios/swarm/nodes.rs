@@ -14,7 +14,7 @@ use flowstone_wire::messages::{BrokerId, UnregisterBrokerRequest};
 use super::commands::{assign, elect, or_done};
 use super::faults;
 use super::history::Step;
-use super::ledger::{Acks, Excuse};
+use super::ledger::Acks;
 use super::report::{Irreversible, reached};
 use super::run::{Run, TICK};
 use super::table::Row;
@@ -168,8 +168,7 @@ pub async fn replace_voter(run: &Run, step: Step) -> Option<()> {
 
 /// A controlled shutdown.
 pub async fn stop(run: &Run, member: &Member) {
-    let excuse = Excuse::all("acks=0 to a broker that stops");
-    run.excuse_recent(Excuse { broker: Some(member.id), acks: Acks::Zero, ..excuse });
+    run.excuse_unreplicated("acks=0 to a broker that stops", Acks::Zero, Some(member.id));
     run.note_trouble(Trouble::Shutdown(member.id));
     run.struck.borrow_mut().insert(member.id);
     if member.is_broker() {

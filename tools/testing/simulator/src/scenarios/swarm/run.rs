@@ -11,7 +11,7 @@ use flowstone_bucket::Bucket;
 use flowstone_client::{Broker, Cluster, Error};
 use flowstone_runtime::sim::{Control, MachineId, NetFaults, World};
 use flowstone_runtime::{now, random_u64, sleep};
-use flowstone_types::{Instant, NodeId};
+use flowstone_types::{Instant, NodeId, PartitionId};
 
 use super::backups::Backups;
 use super::clients::Clients;
@@ -19,7 +19,7 @@ use super::copies::Copies;
 use super::faults::Faults;
 use super::history::History;
 use super::kafka::Kafka;
-use super::ledger::{Excuse, Ledger, TopicPartition};
+use super::ledger::{Acks, Excuse, Ledger, TopicPartition};
 use super::registry::Schemas;
 use super::report;
 use super::site::Site;
@@ -63,6 +63,8 @@ pub struct Run {
     pub calm_at: Cell<Instant>,
     /// The last time at which it was not.
     pub disturbed_at: Cell<Instant>,
+    /// The lowest high watermark of the replicas of each partition, when the cluster was last calm.
+    pub calm_watermarks: RefCell<BTreeMap<PartitionId, i64>>,
     /// When a step has last given a broker an empty replica.
     pub replica_replaced_at: Cell<Instant>,
     /// Whether the operator has asked for other leaders since the cluster was calm.
@@ -108,6 +110,7 @@ impl Run {
             schemas: Schemas::default(),
             calm_at: Cell::new(Instant(0)),
             disturbed_at: Cell::new(Instant(0)),
+            calm_watermarks: RefCell::default(),
             replica_replaced_at: Cell::new(Instant(0)),
             moves_leaders: Cell::new(false),
             trouble: Cell::default(),
@@ -178,15 +181,30 @@ impl Run {
         verdict.unwrap_or_else(|broken| panic!("{broken}"))
     }
 
-    /// Allows a loss, also of what is acknowledged until the cluster is calm again.
+    /// Allows a loss. If its times have an open end, they last until the cluster is calm again.
     pub fn excuse(&self, excuse: Excuse) {
         self.disturbed_at.set(now());
         self.ledger.borrow_mut().excuse(excuse, now());
     }
 
-    /// The same, but not for what was replicated when the cluster was last calm.
-    pub fn excuse_recent(&self, excuse: Excuse) {
-        self.excuse(Excuse { times: self.replicated_until()..Instant::NEVER, ..excuse });
+    /// Allows the loss of [`Self::unreplicated`] records with at most these `acks`, in all partitions. With a `broker`, only of
+    /// those that it has acknowledged.
+    pub fn excuse_unreplicated(&self, name: &'static str, acks: Acks, broker: Option<i32>) {
+        for partition in self.partitions() {
+            self.excuse(Excuse { broker, acks, ..self.unreplicated(partition, name) });
+        }
+    }
+
+    /// An excuse for the records that were not replicated when the cluster was last calm. It lasts until the cluster is calm again.
+    pub fn unreplicated(&self, partition: TopicPartition, name: &'static str) -> Excuse {
+        let offsets = self.replicated_below(partition)..i64::MAX;
+        Excuse::of(partition, name, offsets, self.replicated_until()..Instant::NEVER)
+    }
+
+    /// All replicas have got the records below this offset.
+    pub fn replicated_below(&self, partition: TopicPartition) -> i64 {
+        let watermarks = self.calm_watermarks.borrow();
+        self.site().id(partition).and_then(|id| watermarks.get(&id).copied()).unwrap_or(0)
     }
 
     /// All replicas have got what was acknowledged before this time.

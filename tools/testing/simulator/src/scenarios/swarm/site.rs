@@ -262,6 +262,20 @@ impl Site {
         self.replica(partition, self.leader(partition)?)
     }
 
+    /// The states of the replicas on all running nodes.
+    pub fn replicas(&self, partition: TopicPartition) -> impl Iterator<Item = ReplicaState> {
+        self.brokers().filter_map(move |it| self.replica(partition, it.id))
+    }
+
+    /// Whether the metadata of a running broker has the topic with this id.
+    pub fn has_broker_that_knows(&self, topic: Uuid) -> bool {
+        let probes = self.seen.probes.borrow();
+        let running = self.brokers().filter(|it| self.runs(it.id));
+        let shards = running.filter_map(|it| probes.get(&it.id)).flatten();
+        let mut images = shards.filter_map(|probe| probe.upgrade()?.image());
+        images.any(|(image, _)| image.topics.with_id(topic).is_some())
+    }
+
     /// The running node that leads the quorum in the highest epoch.
     pub fn controller(&self) -> Option<i32> {
         let probes = self.seen.probes.borrow();

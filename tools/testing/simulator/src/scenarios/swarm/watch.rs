@@ -11,7 +11,7 @@ use flowstone_types::{Instant, NodeId};
 
 use super::faults::{Fault, Harm};
 use super::kafka::Kafka;
-use super::ledger::{Acks, Excuse, Expected, Service, TopicPartition};
+use super::ledger::{ANY_OFFSET, Acks, Excuse, Expected, Service, TopicPartition};
 use super::report::{Irreversible, reached};
 use super::run::{Run, TICK};
 use super::site::{Change, is_tiered_in};
@@ -52,7 +52,8 @@ pub async fn watch(run: Rc<Run>) {
             run.calm_at.set(now());
             run.moves_leaders.set(false);
             run.forget_trouble();
-            run.ledger.borrow_mut().close_excuses(now());
+            run.ledger.borrow_mut().note_calm(now());
+            note_watermarks(&run);
             note_deletions(&run);
             for partition in run.partitions().into_iter().filter(|it| has_clients.insert(*it)) {
                 clients::start_producers(&run, partition);
@@ -70,12 +71,11 @@ pub async fn watch(run: Rc<Run>) {
 /// Excuses what Apache Kafka loses by a change of the metadata, if a fault or a command accounts for that change.
 fn follow(run: &Run, change: &Change) {
     let Change { before, after, .. } = change;
-    let weak = |name| Excuse { acks: Acks::One, ..Excuse::all(name) };
     for id in run.site().brokers().map(|it| NodeId(it.id)).filter(|id| change.fences(*id)) {
         reached(Irreversible::Fencing);
         assert!(!run.is_unharmed(id.0), "Live: a broker without a fault is fenced: {id}");
         if run.had_fault() {
-            run.excuse_recent(Excuse { broker: Some(id.0), ..weak("acks=1 to a fenced broker") });
+            run.excuse_unreplicated("acks=1 to a fenced broker", Acks::One, Some(id.0));
         }
     }
     for partition in run.partitions() {
@@ -110,16 +110,12 @@ fn follow(run: &Run, change: &Change) {
             "Live: a leader without a fault is replaced: {partition}"
         );
         if is_planned || run.had_fault() {
-            run.excuse_recent(Excuse {
-                acks: Acks::Zero,
-                ..Excuse::of(partition, "acks=0 to a former leader")
-            });
+            let excuse = run.unreplicated(partition, "acks=0 to a former leader");
+            run.excuse(Excuse { acks: Acks::Zero, ..excuse });
         }
         if is_asked && run.had_fault() {
-            run.excuse_recent(Excuse {
-                partition: Some(partition),
-                ..weak("acks=1 and a move during a fault")
-            });
+            let excuse = run.unreplicated(partition, "acks=1 and a move during a fault");
+            run.excuse(Excuse { acks: Acks::One, ..excuse });
         }
         if new.recovering {
             reached(Irreversible::UncleanElection);
@@ -132,13 +128,25 @@ fn follow(run: &Run, change: &Change) {
 
 /// Each replica has what the cluster had when it was calm, unless a step has replaced the replica since.
 fn excuse_unclean_election(run: &Run, partition: TopicPartition) {
-    let is_complete = run.replica_replaced_at.get() < run.calm_at.get();
-    let since = if is_complete { run.replicated_until() } else { Instant(0) };
-    let excuse =
-        Excuse { times: since..Instant::NEVER, ..Excuse::of(partition, "unclean election") };
-    run.ledger.borrow_mut().excuse_revival(&excuse);
+    let mut excuse = run.unreplicated(partition, "unclean election");
+    if run.replica_replaced_at.get() >= run.calm_at.get() {
+        run.calm_watermarks.take();
+        excuse.offsets = ANY_OFFSET;
+        excuse.times.start = Instant(0);
+    }
+    // The new leader may have missed a trim of older records.
+    run.ledger.borrow_mut().excuse_revival(&Excuse { offsets: ANY_OFFSET, ..excuse.clone() });
     run.copies.diverged.borrow_mut().push(excuse.clone());
     run.excuse(excuse);
+}
+
+fn note_watermarks(run: &Run) {
+    let site = run.site();
+    let lowest = |partition| {
+        let watermark = site.replicas(partition).map(|it| it.high_watermark.0).min()?;
+        Some((site.id(partition)?, watermark))
+    };
+    run.calm_watermarks.replace(run.partitions().into_iter().filter_map(lowest).collect());
 }
 
 fn note_deletions(run: &Run) {
