@@ -399,6 +399,8 @@ histories! {
         "three-nodes short-timeouts second-site plain acks-all monitoring; +0 fail-over leader plain 1; +0 isolate leader plain 15000",
     followers_that_start_without_the_quorum_are_not_heard:
         "one-controller short-timeouts plain acks-1; +0 kill controller plain 20000; +500 kill follower plain 500; +0 kill last-follower plain 500",
+    no_config_changes_while_all_brokers_are_paused:
+        "one-controller short-timeouts plain acks-1 monitoring; +0 pause follower plain 14000; +0 pause last-follower plain 14000; +0 pause leader plain 14000",
     the_balance_loses_and_doubles_nothing:
         "one-controller eager-balance lagging-followers plain acks-1 acks-all; +1500 move-leader leader plain 1 x3",
     elections_and_drains_lose_and_double_nothing:

@@ -225,7 +225,10 @@ fn expected(run: &Run, has_clients: &BTreeSet<TopicPartition>) -> Vec<(Service, 
         all.extend(stopped.filter_map(|it| Some((Service::Node(it.node?), Expected::Honest))));
     }
     if run.has("monitoring") {
-        all.extend(Kafka::has_quorum(run).then_some((Service::Change, Expected::Live)));
+        // A client reaches the quorum only through a broker.
+        let has_broker = run.site().brokers().any(|it| run.faults.spare(it.id));
+        let is_due = has_broker && Kafka::has_quorum(run);
+        all.extend(is_due.then_some((Service::Change, Expected::Live)));
         all.extend(claims.has_quorum.then_some((Service::Change, Expected::Honest)));
     }
     all
