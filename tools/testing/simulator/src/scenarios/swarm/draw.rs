@@ -2,6 +2,7 @@
 //!
 //! A seed has a few kinds of steps, so that they meet. Under many faults at once, Apache Kafka promises little, and the ledger
 //! can expect little. So most runs have a few bursts of steps, and rest between them. Half of the runs have only faults.
+//! The others end with a few commands: there are many kinds of these, and the bursts alone would play each in few runs.
 
 use std::time::Duration;
 
@@ -54,6 +55,8 @@ pub fn history(seed: u64) -> History {
     let mut dice = dice(seed, "steps");
     let steps = ROWS.iter().filter(|row| row.is_step() && is_open(row) && row.fits(&history.rows));
     let mut kinds = by_weight(seed, steps);
+    let mut commands: Vec<_> =
+        kinds.iter().copied().filter(|row| matches!(row.kind, Kind::Command(_))).collect();
     kinds.truncate(*dice.pick(&[2, 3, 3, 4, 4, 6]));
     let session = history.session().as_millis() as u64;
     let mut draw = Draw { history, dice, kinds, session };
@@ -68,6 +71,13 @@ pub fn history(seed: u64) -> History {
     }
     if !registry::suits(&draw.history) {
         draw.history.rows.retain(|row| row.name != registry::ROW);
+    }
+    if draw.history.has(registry::ROW) {
+        commands.retain(|row| registry::allows(row.name));
+    }
+    commands.truncate(*draw.dice.pick(&[3, 4, 5]));
+    for row in commands {
+        draw.ensure(row);
     }
     draw.history
 }
@@ -142,6 +152,14 @@ impl Draw {
         let strikes: Duration = self.history.steps[at + 1..].iter().map(|it| it.after).sum();
         let length = strikes + self.time(&[self.long()]);
         self.history.steps[at].length = length;
+    }
+
+    /// Adds a step of this kind, unless the history has one.
+    fn ensure(&mut self, row: &'static Row) {
+        if self.history.steps.iter().all(|it| it.row.name != row.name) {
+            let step = self.step(row);
+            self.add(step);
+        }
     }
 
     /// Every seed may have these.

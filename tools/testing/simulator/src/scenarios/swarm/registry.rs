@@ -53,11 +53,15 @@ struct Schema {
 
 /// Whether a history may have the row.
 pub fn suits(history: &History) -> bool {
-    let is_listed = |name| STEPS.split_whitespace().any(|it| it == name);
-    history.steps.iter().all(|step| is_listed(step.row.name))
+    history.steps.iter().all(|step| allows(step.row.name))
         && !["backup", "live-backup", "small-disks", "many-partitions"]
             .iter()
             .any(|row| history.has(row))
+}
+
+/// Whether a history with the registry may have this step.
+pub fn allows(step: &str) -> bool {
+    STEPS.split_whitespace().any(|it| it == step)
 }
 
 /// The node with the registry's listener.
