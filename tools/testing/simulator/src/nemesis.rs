@@ -76,8 +76,6 @@ pub struct Victim<'a> {
     pub others: &'a [MachineId],
     /// Starts the program, where none runs.
     pub boot: &'a dyn Fn(),
-    /// Whether the program ends by itself when it is asked to.
-    pub stops: bool,
 }
 
 impl Victim<'_> {
@@ -91,7 +89,7 @@ impl Victim<'_> {
             self.wait(300).await;
             let is_full = self.disturb(kinds);
             self.wait(if is_full { FULL_FOR_MS } else { 300 }).await;
-            let ends = [kinds.crash, kinds.power_loss, kinds.restart && self.stops];
+            let ends = [kinds.crash, kinds.power_loss, kinds.restart];
             let drawn = self.control.random() as usize % ends.len();
             // Who finds a full disk mostly starts the program anew, in one way or another.
             let tries = if is_full { ends.len() } else { 1 };
@@ -103,7 +101,7 @@ impl Victim<'_> {
             }
         }
         self.mend();
-        if self.stops && self.control.random().is_multiple_of(2) {
+        if self.control.random().is_multiple_of(2) {
             self.stop(kinds).await;
         } else {
             self.power_loss(&mut stats).await;

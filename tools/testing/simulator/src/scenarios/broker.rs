@@ -132,8 +132,7 @@ pub fn play(world: &World) -> Stats {
         for (machine, client) in clients {
             control.spawn_on(machine, client);
         }
-        let victim =
-            Victim { control: &control, machine, others: &others, boot: &boot, stops: true };
+        let victim = Victim { control: &control, machine, others: &others, boot: &boot };
         let mut stats = victim.torment(ROUNDS, kinds).await;
         control.set_time_limit(control.now().after(FINISHES_WITHIN));
         workload.all_are_served().await;

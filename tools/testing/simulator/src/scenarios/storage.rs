@@ -158,8 +158,7 @@ fn play_with(world: &World, kinds: Kinds) -> Stats {
         let all = Rc::clone(&outside);
         let boot = move || start(&all);
         boot();
-        let victim =
-            Victim { control: &outside.control, machine, others: &[], boot: &boot, stops: true };
+        let victim = Victim { control: &outside.control, machine, others: &[], boot: &boot };
         let mut stats = victim.torment(ROUNDS, kinds).await;
         outside.phase.set(Phase::Stopping);
         until(&victim, "the writers are done", || outside.is_idle()).await;

@@ -1,7 +1,11 @@
 //! A few seeds of the broker scenario: the whole daemon, in `cargo test`.
 
+use bytes::BytesMut;
+use flowstone_batch::BatchBuilder;
+use flowstone_simulator::records::read_all;
 use flowstone_simulator::routes::assert_all_taken;
 use flowstone_simulator::scenarios::broker::play;
+use flowstone_types::{Offset, Timestamp};
 
 use crate::seeds::{pass, pass_each};
 
@@ -17,4 +21,14 @@ fn the_first_seeds_pass() {
 #[test]
 fn the_seeds_that_found_something_pass() {
     pass_each(play, &[315]);
+}
+
+#[test]
+#[should_panic(expected = "a torn batch was served")]
+fn a_consumer_notices_a_changed_byte() {
+    let mut batch = BatchBuilder::new(Offset::ZERO);
+    batch.push(Timestamp(1), None, Some(b"value"), &[]);
+    let mut bytes = BytesMut::from(&batch.build()[..]);
+    *bytes.last_mut().unwrap() ^= 1;
+    read_all(&bytes.freeze(), 0, |_, _| unreachable!("no record of the batch is judged"));
 }

@@ -128,8 +128,7 @@ fn play(world: &World, targets: Vec<Target>, format: impl Future<Output = ()> + 
                 workload.hurry(Duration::ZERO);
                 boot();
             };
-            let victim =
-                Victim { control: &control, machine: *machine, others: &others, boot, stops: true };
+            let victim = Victim { control: &control, machine: *machine, others: &others, boot };
             stats += victim.torment(2, kinds).await;
         }
         is_over.set(true);

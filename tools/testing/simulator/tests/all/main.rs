@@ -6,7 +6,6 @@ mod cluster;
 mod crash_points;
 mod deletions;
 mod follower;
-mod judge;
 mod log_dirs;
 mod replicas;
 mod seeds;

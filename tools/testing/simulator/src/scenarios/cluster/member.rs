@@ -228,7 +228,7 @@ impl Member {
         let others: &Vec<_> = &others.chain(clients.iter().copied()).collect();
         let machine = self.machine;
         let boot = &|| self.boot(control);
-        Victim { control, machine, others, boot, stops: true }.torment(rounds, kinds).await
+        Victim { control, machine, others, boot }.torment(rounds, kinds).await
     }
 
     /// Formats further log directories.

@@ -149,13 +149,8 @@ fn play_beside(world: &World, quiet_partitions: i32) -> Stats {
                 workload.hurry(Duration::ZERO);
                 operator.boot(member);
             };
-            let victim = Victim {
-                control: &control,
-                machine: member.machine,
-                others: &others,
-                boot: &boot,
-                stops: true,
-            };
+            let victim =
+                Victim { control: &control, machine: member.machine, others: &others, boot: &boot };
             stats += victim.torment(2, kinds).await;
             operator.boot(absent);
         }

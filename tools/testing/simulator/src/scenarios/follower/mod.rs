@@ -78,8 +78,7 @@ pub fn play(world: &World) -> Stats {
         let all = Rc::clone(&outside);
         let boot = move || start(&all);
         boot();
-        let victim =
-            Victim { control: &outside.control, machine, others: &[], boot: &boot, stops: true };
+        let victim = Victim { control: &outside.control, machine, others: &[], boot: &boot };
         let mut stats = victim.torment(ROUNDS, kinds).await;
         outside.is_over.set(true);
         stats += victim.torment(0, kinds).await;

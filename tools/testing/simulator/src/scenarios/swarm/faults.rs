@@ -363,8 +363,7 @@ pub fn make_flaky(run: &Run, step: Step) -> Option<()> {
     let control = &run.control;
     let members = &run.site().members;
     let others: Vec<_> = members.iter().map(|it| it.machine).filter(|it| *it != machine).collect();
-    Victim { control, machine, others: &others, boot: &|| {}, stops: true }
-        .disturb(Kinds::draw(control));
+    Victim { control, machine, others: &others, boot: &|| {} }.disturb(Kinds::draw(control));
     run.struck.borrow_mut().extend(members.iter().map(|it| it.id));
     run.excuse_unreplicated("acks=0 on a connection that breaks", Acks::Zero, None);
     Some(())
