@@ -5,8 +5,9 @@
 //!
 //! | scenario | only it judges |
 //! | --- | --- |
-//! | `storage`, `follower`, `broker`, `crash-points` | files, indexes and memory, after torn writes and at each moment of a power loss |
-//! | `cluster`, `sessions`, `races` | aimed races, changes of nodes during faults, and the equality of the replicas' files |
+//! | `storage`, `follower`, `crash-points` | files, indexes and memory, after torn writes and at each moment of a power loss |
+//! | `broker` | large and compressed batches, fetch sessions, searches by time, lent pages, and both routes of a group commit in the daemon |
+//! | `cluster`, `sessions`, `races` | aimed races, changes of nodes during faults, five voters, wrong clocks, and the equality of the replicas' files |
 //! | `stalls` | the floor of the ISR, and a producer's wait for an unresponsive follower, a slow disk or a lost site |
 //! | `tiered` | each answer against an untiered log, and each object in the store |
 //! | `recover`, `restore` | that no producer id is used twice, and repairs with absent brokers or an old backup |
