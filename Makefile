@@ -7,6 +7,8 @@ export CARGO_TARGET_DIR := $(BUILD)
 SETUP := tools/testing/clients/setup.sh
 TESTS := python3 tools/testing/gate/main.py
 PYTEST := $(BUILD)/clients/venv/bin/pytest -c tools/testing/clients/pytest.ini
+# flowstone-faults unmounts its disks after a panic, so it needs a profile that unwinds.
+BUILD_FAULTS := cargo build --profile seeds --locked -p flowstone-faults
 COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clients/venv/bin/python benches/compare
 # Only the two programs read this variable, and the gate does not set it: a commit rebuilds no library and no test.
 VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
@@ -103,12 +105,12 @@ kill: build ## 200 cycles of SIGKILL under load: nothing acknowledged may be los
 
 faults: build ## Every fault scenario against the real daemon: kills, power loss, full and failing disks, bad networks. ONLY=S10-xfs for one, ONLY=cluster for those of several nodes.
 	@$(SETUP) xfs faketime network
-	cargo build --release --locked -p flowstone-faults
-	@$(BUILD)/release/flowstone-faults run $(or $(ONLY),all) --json $(BUILD)/faults.json
+	$(BUILD_FAULTS)
+	@$(BUILD)/seeds/flowstone-faults run $(or $(ONLY),all) --json $(BUILD)/faults.json
 
 soak: build ## Half load through retention with faults at random for MINUTES=30; leaves a chart and the samples in the build directory.
-	cargo build --release --locked -p flowstone-faults
-	@$(BUILD)/release/flowstone-faults run S37 --rounds $(or $(MINUTES),30)
+	$(BUILD_FAULTS)
+	@$(BUILD)/seeds/flowstone-faults run S37 --rounds $(or $(MINUTES),30)
 
 idle: build ## What the daemon costs when nobody asks anything: time to the first answer, memory, CPU.
 	@python3 tools/testing/demos/idle.py
@@ -124,7 +126,7 @@ endif
 
 bench: dist ## Flowstone beside Apache Kafka. ROWS= chooses the rows (benches/README.md).
 	@$(SETUP) base python $(if $(MEASURE_CLUSTER),$(if $(OMB),jars),jars rdkafka-perf charts) $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)
-	@if [ -z "$(MEASURE_CLUSTER)" ] && [ "$$(id -u)" = 0 ]; then $(SETUP) xfs && cargo build --profile dist --locked -p flowstone-faults; fi
+	@if [ -z "$(MEASURE_CLUSTER)" ] && [ "$$(id -u)" = 0 ]; then $(SETUP) xfs && $(BUILD_FAULTS); fi
 	@$(COMPARE) $(BENCH)
 
 bench-quick: BENCH := --quick ## The same as a tour of five minutes: one short round of the rows that say most.

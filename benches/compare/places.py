@@ -11,7 +11,7 @@ sys.path.insert(0, str(REPO / "tools" / "testing" / "clients"))
 from harness.places import BUILD, CLIENTS, FLOWSTONED, KAFKA_LIBS  # noqa: E402, F401 (told on to the other files here)
 
 BLAST = Path(os.environ.get("BLAST") or BUILD / "dist" / "flowstone-blast")
-FAULTS = Path(os.environ.get("FAULTS") or BUILD / "dist" / "flowstone-faults")
+FAULTS = Path(os.environ.get("FAULTS") or BUILD / "seeds" / "flowstone-faults")
 BENCH = BUILD / "bench"
 DATA = BENCH / "data"
 

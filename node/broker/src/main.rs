@@ -106,6 +106,7 @@ Exit status: 0 clean shutdown, 1 failure, 2 invalid configuration or command lin
 101 a bug in Flowstone.";
 
 fn main() -> ExitCode {
+    flowstone_runtime::end_on_any_panic();
     flowstone_base::version::set(VERSION);
     let command = Command::parse();
     if command.config.is_some() && command.mode.is_some() {

@@ -288,6 +288,7 @@ enum UuidCommand {
 }
 
 fn main() -> ExitCode {
+    flowstone_runtime::end_on_any_panic();
     let matches = Cli::command().get_matches();
     let Cli { mut common, command } =
         Cli::from_arg_matches(&matches).unwrap_or_else(|it| it.exit());

@@ -301,11 +301,11 @@ def fault_scenarios(run: Run, *names: str) -> list[Job]:
     """Builds what the scenarios need, and returns a job for each. Without names, those are all scenarios."""
     run.step(setup("xfs", "faketime", "network"))
     run.step(PROGRAMS)
-    run.step(build("release", "faults"))
+    run.step(build("seeds", "faults"))
     os.sync()  # Scenarios measure flushes, which must not wait for what the build wrote.
     # Below the ports that the kernel chooses from, so no other process is given one of them.
     ports = {"FLOWSTONE_PORTS": os.environ.get("FLOWSTONE_PORTS", "21000-21999")}
-    program = RELEASE / "flowstone-faults"
+    program = SEEDS / "flowstone-faults"
     chosen = names or re.findall(r"^\S+", subprocess.check_output([program, "list"], text=True), re.MULTILINE)
     return [Job(f"Fault scenario {name}", [program, "run", name], of_faults, ports) for name in chosen]
 
@@ -328,7 +328,7 @@ def timing(run: Run) -> None:
     run.step(setup("kcat", "chromium", "jars", "python", "network", "seaweedfs", "librdkafka", "image", "containers"))
     run.step(rust.BUILD_JOB)
     run.step(PROGRAMS)
-    run.step(build("release", "faults"))
+    run.step(build("seeds", "faults"))
     os.sync()
     jobs = [test.job(FIXED_INPUTS) for test in rust.tests() if test.is_timing]
     run.steps("Tests with upper limits on real time", [*jobs, *by_function(slow("timing"), ".")])

@@ -69,7 +69,7 @@ pub use net::{
     Connection, Detached, Listener, Sent, SocketOptions, Traffic, Unsent, connect, host_name,
 };
 pub use prefetch::prefetch;
-pub use ring::{DiskBlocking, block_on, catch_termination, set_disks};
+pub use ring::{DiskBlocking, block_on, catch_termination, end_on_any_panic, set_disks};
 pub use task::{
     busy_nanos, deadline, give_way, hangups, loop_delays, now, offload, offload_costly,
     offload_login, offload_remote, open_files_max, random_bytes, random_u64, shard_count,

@@ -77,6 +77,16 @@ fn a_panic_beside_the_shards_ends_the_process() {
 }
 
 #[test]
+fn a_panic_on_any_thread_ends_a_program() {
+    if !is_child() {
+        return check_panic("a_panic_on_any_thread_ends_a_program", "a bug on a plain thread");
+    }
+    flowstone_runtime::end_on_any_panic();
+    // Without the hook, only the thread would end, and the child would pass.
+    drop(std::thread::spawn(|| panic!("a bug on a plain thread")).join());
+}
+
+#[test]
 fn a_signal_reaches_all_who_wait_on_all_shards() {
     if !is_child() {
         return check_success("a_signal_reaches_all_who_wait_on_all_shards");

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from harness.places import FLOWSTONED
+from harness.places import BUILD
 
 
 @contextmanager
@@ -38,7 +38,7 @@ class SlowDisk:
     """An ext4 at `mount`, on the device of `flowstone-faults disk`."""
 
     def __init__(self, folder: Path) -> None:
-        self.process = subprocess.Popen([FLOWSTONED.with_name("flowstone-faults"), "disk", folder], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.process = subprocess.Popen([BUILD / "seeds" / "flowstone-faults", "disk", folder], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         assert self.process.stdout is not None
         line = self.process.stdout.readline().strip()
         assert line, "flowstone-faults could not make a disk"

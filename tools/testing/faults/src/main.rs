@@ -78,7 +78,7 @@ enum What {
         #[arg(long, value_name = "N", default_value_t = 10_000)]
         #[arg(value_parser = clap::value_parser!(u32).range(3..=1_000_000))]
         partitions: u32,
-        /// The daemon; without it, the one beside this program. Clusters need `flowstone` beside it.
+        /// The daemon; without it, the one beside this program, or else that of `make build`. Clusters need `flowstone` beside it.
         #[arg(long, value_name = "FILE")]
         flowstoned: Option<PathBuf>,
         /// Where data are kept while a scenario runs; without it, a folder beside this program.
@@ -161,8 +161,10 @@ fn run(
     json: Option<PathBuf>,
 ) -> anyhow::Result<bool> {
     let chosen = choose(ids, size.quick)?;
-    let beside = std::env::current_exe().context("where is this program?")?;
-    let flowstoned = flowstoned.unwrap_or_else(|| beside.with_file_name("flowstoned"));
+    let own = std::env::current_exe().context("where is this program?")?;
+    let beside = Some(own.with_file_name("flowstoned")).filter(|it| it.is_file());
+    let flowstoned =
+        flowstoned.or(beside).unwrap_or_else(|| own.with_file_name("../release/flowstoned"));
     if !flowstoned.is_file() {
         let shown = flowstoned.display();
         bail!(
@@ -170,7 +172,7 @@ fn run(
         );
     }
     // Each run has its own folder, so that concurrent runs do not share files.
-    let work = work.unwrap_or_else(|| beside.with_file_name("faults-work"));
+    let work = work.unwrap_or_else(|| own.with_file_name("faults-work"));
     let work = work.join(std::process::id().to_string());
     let seed = seed.unwrap_or_else(seed_of_the_clock);
     let mut report = Report::new(seed);

@@ -35,6 +35,7 @@ pub(crate) use mail::{Mailbox, Mailer, mailbox};
 pub(crate) use net::{Connection, Detached, Listener, connect, send_zc_bytes};
 pub(crate) use offload::{offload, offload_costly, offload_login, offload_remote, size_pools};
 pub(crate) use panic::EndOnPanic;
+pub use panic::end_on_any_panic;
 pub(crate) use shard::{
     Opened, busy_nanos, fill_random, give_way, loop_delays, now, shard_count, shard_index, sleeps,
     spawn, stalled_since, turn_began, wall_clock, watch_stalls,
