@@ -23,7 +23,6 @@ pub mod session_room;
 pub mod settings;
 pub mod throttles;
 pub mod usage;
-pub mod version;
 pub mod volumes;
 
 use cluster_view::ClusterView;

@@ -314,7 +314,7 @@ impl Node {
             end_points: listeners.map(ListenerPlan::to_record).collect(),
             features: features::with_version(
                 features::supported_with_store(self.config.tiered.is_some()),
-                crate::version::current(),
+                flowstone_runtime::version::current(),
             ),
             rack: self.config.settings.broker_rack.clone(),
             log_dirs: online.map(LogDir::directory_id).collect(),

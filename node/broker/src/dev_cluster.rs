@@ -120,7 +120,7 @@ fn supervise(nodes: &mut [Node], stop: &AtomicBool) -> anyhow::Result<()> {
 
 fn welcome(nodes: &[Node]) {
     let addresses: Vec<_> = nodes.iter().map(|node| node.clients.address.to_string()).collect();
-    let version = flowstone_base::version::current();
+    let version = flowstone_runtime::version::current();
     let addresses = addresses.join(",");
     say(&format!("\n  Flowstone {version} is ready. Kafka clients connect to {addresses}\n"));
     for node in nodes {

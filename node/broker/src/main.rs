@@ -107,7 +107,7 @@ Exit status: 0 clean shutdown, 1 failure, 2 invalid configuration or command lin
 
 fn main() -> ExitCode {
     flowstone_runtime::end_on_any_panic();
-    flowstone_base::version::set(VERSION);
+    flowstone_runtime::version::set(VERSION);
     let command = Command::parse();
     if command.config.is_some() && command.mode.is_some() {
         let why = "--config is for a server. `flowstoned dev` and `flowstoned config` read no file: leave --config \

@@ -289,6 +289,7 @@ enum UuidCommand {
 
 fn main() -> ExitCode {
     flowstone_runtime::end_on_any_panic();
+    flowstone_runtime::version::set(VERSION);
     let matches = Cli::command().get_matches();
     let Cli { mut common, command } =
         Cli::from_arg_matches(&matches).unwrap_or_else(|it| it.exit());

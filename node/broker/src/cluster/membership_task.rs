@@ -332,7 +332,7 @@ fn registration(broker: &Broker) -> BrokerRegistrationRequest {
         listeners: listeners(node.listeners.iter().filter(|plan| !plan.for_controllers)),
         features: supported(features::with_version(
             features::supported_with_store(node.config.tiered.is_some()),
-            flowstone_base::version::current(),
+            flowstone_runtime::version::current(),
         )),
         rack: node.config.settings.broker_rack.clone(),
         log_dirs: online.map(LogDir::directory_id).collect(),
@@ -387,7 +387,7 @@ fn controller_registration(node: &Node) -> ControllerRegistrationRequest {
         listeners: listeners(node.listeners.iter().filter(|plan| plan.for_controllers)),
         features: supported(features::with_version(
             features::supported(),
-            flowstone_base::version::current(),
+            flowstone_runtime::version::current(),
         )),
         ..ControllerRegistrationRequest::default()
     }

@@ -517,7 +517,7 @@ fn welcome(node: &Node, metrics: Option<SocketAddr>, registry: Option<&str>) {
     };
     let Endpoint { host, port } = &listener.advertised;
     let dirs: Vec<String> = node.dirs.iter().map(|dir| dir.path().display().to_string()).collect();
-    let version = flowstone_base::version::current();
+    let version = flowstone_runtime::version::current();
     let dirs = dirs.join(", ");
     println!(
         "

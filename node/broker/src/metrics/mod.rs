@@ -658,7 +658,7 @@ metrics! {
 
     // Only in Flowstone.
     Gauge "flowstone_build_info" [version]
-        "The running version, as a label; always 1." = |_, out| out.put(&[flowstone_base::version::current()], 1);
+        "The running version, as a label; always 1." = |_, out| out.put(&[flowstone_runtime::version::current()], 1);
     Gauge "flowstone_io_info" [io, cause]
         "Whether the node uses uring or epoll, and the cause of epoll; always 1." =
         |_, out| out.put(&[io_in_use().interface.name(), io_in_use().cause], 1);

@@ -304,6 +304,7 @@ fn situation<'a>(
         memory_bytes_max: node.config.settings.registry_memory_bytes as usize,
         now_ms,
         cluster_id: &node.cluster_id,
+        server_version: flowstone_runtime::version::current(),
     }
 }
 

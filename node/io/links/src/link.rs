@@ -3,9 +3,9 @@
 use crate::connection::Open;
 use crate::lookup::Lookup;
 use crate::{Address, CallError, LoginError, Security};
-use flowstone_client::{Error, SaslError};
+use flowstone_client::{Error, SaslError, Software};
 use flowstone_runtime::local::{Notify, oneshot};
-use flowstone_runtime::{connect, deadline, now, spawn};
+use flowstone_runtime::{connect, deadline, now, spawn, version};
 use flowstone_schema::Request;
 use flowstone_tls::credentials::Credentials;
 use flowstone_types::Instant;
@@ -257,7 +257,8 @@ impl Inner {
         self.lookup.worked(address);
         let stream = self.security.secure(socket, &self.to.host).await;
         let open = Open::new(stream.map_err(|error| error.to_string())?);
-        let open = Connection::new(open, &self.to.to_string(), &self.client_id, SOFTWARE).await;
+        let software = Software { name: SOFTWARE, version: version::current() };
+        let open = Connection::new(open, &self.to.to_string(), &self.client_id, software).await;
         let open = open.map_err(|error| CallError::new(&self.to, error).to_string())?;
         let until = match self.security.account() {
             Some(account) => self.log_in(&open, &*account?).await?,

@@ -48,6 +48,7 @@ mod net;
 mod prefetch;
 mod ring;
 mod task;
+pub mod version;
 mod yielder;
 
 #[cfg(feature = "sim")]

@@ -10,6 +10,15 @@ use flowstone_wire::{ErrorCode, string};
 
 use crate::{Error, Socket, check};
 
+/// The software that a client names in ApiVersions (KIP-511).
+#[derive(Clone, Copy, Debug)]
+pub struct Software<'a> {
+    /// The name of the software.
+    pub name: &'a str,
+    /// The version of the software.
+    pub version: &'a str,
+}
+
 /// A connection that knows the API versions of its broker. Calls may overlap if the socket allows that.
 pub struct Connection<S> {
     socket: S,
@@ -20,12 +29,12 @@ pub struct Connection<S> {
 }
 
 impl<S: Socket> Connection<S> {
-    /// Asks the broker at `address` (host:port) for its API versions. `software` is the client software name.
+    /// Asks the broker at `address` (host:port) for its API versions.
     pub async fn new(
         socket: S,
         address: &str,
         client_id: &str,
-        software: &str,
+        software: Software<'_>,
     ) -> Result<Self, Error> {
         let mut connection = Self {
             socket,
@@ -121,13 +130,13 @@ impl<S: Socket> Connection<S> {
     }
 
     /// KIP-511: a broker that does not know our version answers in version 0, with the versions that it knows.
-    async fn negotiate(&self, software: &str) -> Result<ApiVersionsResponse, Error> {
+    async fn negotiate(&self, software: Software<'_>) -> Result<ApiVersionsResponse, Error> {
         let mut version = *client::versions::<ApiVersionsRequest>().end();
         loop {
             let mut request = ApiVersionsRequest::default();
             if version >= 3 {
-                request.client_software_name = string(software);
-                request.client_software_version = string(env!("CARGO_PKG_VERSION"));
+                request.client_software_name = string(software.name);
+                request.client_software_version = string(software.version);
             }
             let frame = self.exchange(|id| self.encode(&request, version, id)).await?;
             let refused =

@@ -83,7 +83,8 @@ impl Network for Script {
     type Socket = Self;
 
     async fn connect(&self, address: &str, _: Duration) -> Result<Connection<Self>, Error> {
-        Connection::new(self.clone(), address, "test", "test").await
+        Connection::new(self.clone(), address, "test", Software { name: "test", version: "1" })
+            .await
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> {

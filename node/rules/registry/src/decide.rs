@@ -39,6 +39,8 @@ pub struct Situation<'a> {
     pub now_ms: i64,
     /// Kafka's cluster id.
     pub cluster_id: &'a str,
+    /// The version of this broker.
+    pub server_version: &'a str,
 }
 
 /// Whether this registry may write to `_schemas`.

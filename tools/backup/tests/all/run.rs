@@ -119,7 +119,8 @@ impl Network for &Broker {
     type Socket = Self;
 
     async fn connect(&self, address: &str, _: Duration) -> Result<Connection<Self>, Error> {
-        Connection::new(*self, address, "test", "test").await
+        let software = flowstone_client::Software { name: "test", version: "1" };
+        Connection::new(*self, address, "test", software).await
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> {

@@ -35,7 +35,7 @@ impl Network for Simulated {
             Timed(Open::new(Stream::plain(socket)), timeout),
             address,
             "simulator",
-            "simulator",
+            flowstone_client::Software { name: "simulator", version: "1.0.0" },
         )
         .await
     }

@@ -27,7 +27,7 @@ impl Deciding<'_> {
                 constant(json!({"id": "", "scope": {"path": [], "clusters": clusters}}))
             }
             Route::ServerVersion => {
-                constant(json!({"version": env!("CARGO_PKG_VERSION"), "commitId": "flowstone"}))
+                constant(json!({"version": self.situation.server_version, "commitId": "flowstone"}))
             }
             Route::Types => constant(json!(Format::ALL.map(Format::name))),
             Route::Id(id) => self.get_id(*id, false),

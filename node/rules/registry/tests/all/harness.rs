@@ -100,6 +100,7 @@ impl Registry {
                 memory_bytes_max: self.memory_bytes_max,
                 now_ms: 1234,
                 cluster_id: "c1",
+                server_version: "1.2.3",
             };
             let quick = decide_quickly(call, &situation);
             self.was_quick &= quick.is_some();

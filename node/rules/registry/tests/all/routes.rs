@@ -45,6 +45,7 @@ fn a_schema_is_served_by_id_guid_and_version() {
         "#,
     );
     assert_eq!(it.ask("GET /v1/metadata/id")["scope"]["clusters"]["kafka-cluster"], "c1");
+    assert_eq!(it.ask("GET /v1/metadata/version")["version"], "1.2.3");
 
     // The MD5 of the eight bytes of the text.
     let guid = "095d71cf-1255-6b9d-5e33-0ad575b3df5d";

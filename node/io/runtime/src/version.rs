@@ -1,6 +1,6 @@
 //! The version of this process.
 //!
-//! The version of a build between releases names its commit. The program sets it here, so that a commit rebuilds no library.
+//! Each program sets its version here, so that neither a commit nor a new version rebuilds a library.
 
 use std::sync::OnceLock;
 
