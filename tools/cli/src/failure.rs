@@ -95,7 +95,8 @@ Exit status:
   3  the broker, the active controller or the schema registry cannot be reached
   4  the broker or the schema registry refused: the message has the error code
   5  files are damaged (log dump, audit verify, backup, tiered)
-  78 the FIPS build has no usable module";
+  78 the FIPS build has no usable module
+  101 a bug in Flowstone";
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
