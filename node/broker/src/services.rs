@@ -8,12 +8,13 @@ use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Validation;
 use flowstone_replicas::wakes::FetchWait;
+use flowstone_runtime::Boxed;
 use flowstone_shard::connections::client::{Client, ConnectionState};
 use flowstone_shard::connections::end::End;
 use flowstone_shard::connections::frames::Frames;
 use flowstone_shard::connections::open_connections::Handle;
 use flowstone_shard::connections::replies::{Pending, Reply};
-use flowstone_shard::services::{Findings, Services, Work, Writer};
+use flowstone_shard::services::{Findings, Services, Writer};
 use flowstone_transport::Stream;
 use flowstone_types::{LeaderEpoch, Offset, PartitionId};
 use flowstone_wire::mirror::RegistryRequest;
@@ -29,7 +30,7 @@ impl Services for Broker {
         frames: &'a mut Frames,
         state: &'a mut ConnectionState,
         first: Option<Bytes>,
-    ) -> Work<'a, Result<(), End>> {
+    ) -> Boxed<'a, Result<(), End>> {
         Box::pin(async move { Ok(sasl::log_in(&self, socket, frames, state, first).await?) })
     }
 
@@ -39,7 +40,7 @@ impl Services for Broker {
         state: &'a mut ConnectionState,
         waiting: &'a Rc<FetchWait>,
         request: Request,
-    ) -> Work<'a, Pending> {
+    ) -> Boxed<'a, Pending> {
         Box::pin(async move { connection::answer(&self, state, waiting, request).await })
     }
 
@@ -48,7 +49,7 @@ impl Services for Broker {
         handle: &'a Handle,
         client: &'a mut Client,
         frame: Bytes,
-    ) -> Work<'a, Result<Reply, End>> {
+    ) -> Boxed<'a, Result<Reply, End>> {
         Box::pin(async move { connection::answer_node(&self, handle, client, frame).await })
     }
 
@@ -56,7 +57,7 @@ impl Services for Broker {
         self: Rc<Self>,
         request: RegistryRequest,
         batch: Bytes,
-    ) -> Work<'static, Result<Range<Offset>, Refusal>> {
+    ) -> Boxed<'static, Result<Range<Offset>, Refusal>> {
         Box::pin(async move { registry::leader::answer(&self, request, batch).await })
     }
 
@@ -65,7 +66,7 @@ impl Services for Broker {
         state: &'a mut ConnectionState,
         end: &'a End,
         is_lost: bool,
-    ) -> Work<'a, ()> {
+    ) -> Boxed<'a, ()> {
         Box::pin(async move { connection::disconnected(&self, state, end, is_lost).await })
     }
 
@@ -74,7 +75,7 @@ impl Services for Broker {
         topic: Arc<str>,
         validation: Validation,
         batch: Bytes,
-    ) -> Work<'static, Findings> {
+    ) -> Boxed<'static, Findings> {
         Box::pin(
             async move { registry::validation::validate(&self, topic, validation, batch).await },
         )
@@ -85,7 +86,7 @@ impl Services for Broker {
         writer: &'a Writer<'a>,
         epoch_min: LeaderEpoch,
         ids: Vec<PartitionId>,
-    ) -> Work<'a, Vec<Result<(), ErrorCode>>> {
+    ) -> Boxed<'a, Vec<Result<(), ErrorCode>>> {
         Box::pin(async move { verification::ask(&self, writer, epoch_min, &ids).await })
     }
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Validation;
 use flowstone_replicas::wakes::FetchWait;
+use flowstone_runtime::Boxed;
 use flowstone_transactions::{Producer, Version};
 use flowstone_transport::Stream;
 use flowstone_types::{LeaderEpoch, Offset, PartitionId};
@@ -16,7 +17,6 @@ use flowstone_wire::mirror::RegistryRequest;
 use flowstone_wire::{ErrorCode, Request};
 use std::any::Any;
 use std::ops::Range;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -43,9 +43,6 @@ pub struct Findings {
     pub reported: Option<String>,
 }
 
-/// Work that the broker does for its shard.
-pub type Work<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
-
 /// The work that needs a coordinator or another node.
 pub trait Services: Any {
     /// Authenticates the client of a connection with SASL. `first` is its first request, if that was read already.
@@ -55,7 +52,7 @@ pub trait Services: Any {
         frames: &'a mut Frames,
         state: &'a mut ConnectionState,
         first: Option<Bytes>,
-    ) -> Work<'a, Result<(), End>>;
+    ) -> Boxed<'a, Result<(), End>>;
 
     /// Handles a request of the API table, or forwards it to the active controller.
     fn answer<'a>(
@@ -63,7 +60,7 @@ pub trait Services: Any {
         state: &'a mut ConnectionState,
         waiting: &'a Rc<FetchWait>,
         request: Request,
-    ) -> Work<'a, Pending>;
+    ) -> Boxed<'a, Pending>;
 
     /// Handles a request of another node on a controller listener.
     fn answer_node<'a>(
@@ -71,7 +68,7 @@ pub trait Services: Any {
         handle: &'a Handle,
         client: &'a mut Client,
         frame: Bytes,
-    ) -> Work<'a, Result<Reply, End>>;
+    ) -> Boxed<'a, Result<Reply, End>>;
 
     /// Handles a request from the schema registry of another broker to this broker, as the leader
     /// of `_schemas`. Returns the committed offsets.
@@ -79,7 +76,7 @@ pub trait Services: Any {
         self: Rc<Self>,
         request: RegistryRequest,
         batch: Bytes,
-    ) -> Work<'static, Result<Range<Offset>, Refusal>>;
+    ) -> Boxed<'static, Result<Range<Offset>, Refusal>>;
 
     /// Notes that a connection has ended. `is_lost` says that its peer or the network has ended it.
     fn disconnected<'a>(
@@ -87,7 +84,7 @@ pub trait Services: Any {
         state: &'a mut ConnectionState,
         end: &'a End,
         is_lost: bool,
-    ) -> Work<'a, ()>;
+    ) -> Boxed<'a, ()>;
 
     /// Checks the records of a producer's batch against the schema registry.
     fn validate(
@@ -95,7 +92,7 @@ pub trait Services: Any {
         topic: Arc<str>,
         validation: Validation,
         batch: Bytes,
-    ) -> Work<'static, Findings>;
+    ) -> Boxed<'static, Findings>;
 
     /// Asks the transaction coordinator whether these partitions are part of the writer's
     /// transaction. A coordinator whose epoch is below `epoch_min` was replaced, but may not know
@@ -106,5 +103,5 @@ pub trait Services: Any {
         writer: &'a Writer<'a>,
         epoch_min: LeaderEpoch,
         ids: Vec<PartitionId>,
-    ) -> Work<'a, Vec<Result<(), ErrorCode>>>;
+    ) -> Boxed<'a, Vec<Result<(), ErrorCode>>>;
 }

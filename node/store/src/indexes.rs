@@ -10,7 +10,7 @@ use flowstone_log::{
     TransactionIndex,
 };
 use flowstone_runtime::local::oneshot;
-use flowstone_runtime::{fs, spawn};
+use flowstone_runtime::{Boxed, fs, spawn};
 use flowstone_types::{Offset, Timestamp};
 
 use crate::error::{Action, ReadError, StorageError};
@@ -61,22 +61,24 @@ impl Inner {
 
     /// Builds the indexes of a sealed segment from its batches. That goes on if the caller gives up: a large segment may take longer
     /// than any client waits.
-    pub async fn rebuild_indexes(
+    pub fn rebuild_indexes(
         self: &Rc<Self>,
         base: Offset,
         bytes: u64,
-    ) -> Result<Rc<Indexes>, ReadError> {
-        let Some(reading) = self.tasks.try_begin(Activity::Read) else {
-            // The task that changes the files is the caller, or waits for it.
-            return self.rebuild_once(base, bytes).await;
-        };
-        let log = Rc::clone(self);
-        let (done, rebuilt) = oneshot();
-        spawn(async move {
-            let _ = done.send(log.rebuild_once(base, bytes).await);
-            drop(reading);
-        });
-        rebuilt.await.unwrap_or(Err(ReadError::Closed))
+    ) -> Boxed<'_, Result<Rc<Indexes>, ReadError>> {
+        Box::pin(async move {
+            let Some(reading) = self.tasks.try_begin(Activity::Read) else {
+                // The task that changes the files is the caller, or waits for it.
+                return self.rebuild_once(base, bytes).await;
+            };
+            let log = Rc::clone(self);
+            let (done, rebuilt) = oneshot();
+            spawn(async move {
+                let _ = done.send(log.rebuild_once(base, bytes).await);
+                drop(reading);
+            });
+            rebuilt.await.unwrap_or(Err(ReadError::Closed))
+        })
     }
 
     /// Of those who ask at once, one rebuilds the indexes.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flowstone_batch::BatchHeader;
 use flowstone_log::scheduling::Class;
 use flowstone_log::{Activity, Cut, CutEnd, Located, Wanted, cut, old_format};
-use flowstone_runtime::{Buffer, PAGE_BYTES, now};
+use flowstone_runtime::{Boxed, Buffer, PAGE_BYTES, now};
 use flowstone_types::{Instant, Offset};
 
 use crate::error::{Action, ReadError, StorageError};
@@ -227,42 +227,46 @@ impl Log {
         Ok(Glance::Wanted(wanted))
     }
 
-    async fn read_stored(&self, wanted: Wanted) -> Result<ReadOut, ReadError> {
-        let from = wanted.from;
-        let read = loop {
-            // Batches from the offset `written` on are not in their segment yet.
-            let written = self.0.state.borrow().ends.written();
-            let stored = Wanted { below: wanted.below.min(written), ..wanted };
-            match self.0.read_disk(stored).await {
-                Ok(Some(out)) => {
-                    self.0.check_epochs(&out.parts);
-                    break Ok(out);
+    fn read_stored(&self, wanted: Wanted) -> Boxed<'_, Result<ReadOut, ReadError>> {
+        Box::pin(async move {
+            let from = wanted.from;
+            let read = loop {
+                // Batches from the offset `written` on are not in their segment yet.
+                let written = self.0.state.borrow().ends.written();
+                let stored = Wanted { below: wanted.below.min(written), ..wanted };
+                match self.0.read_disk(stored).await {
+                    Ok(Some(out)) => {
+                        self.0.check_epochs(&out.parts);
+                        break Ok(out);
+                    }
+                    Err(error) => {
+                        self.0.read_failed(from, &error);
+                        break Err(error);
+                    }
+                    Ok(None) if stored.below == wanted.below => {
+                        break Ok(ReadOut::nothing(wanted.below));
+                    }
+                    Ok(None) => {}
                 }
-                Err(error) => {
-                    self.0.read_failed(from, &error);
-                    break Err(error);
+                // The disk has only a gap from the wanted offset on, so the next batch is in memory.
+                let Wanted { below, bytes_max, at_least_one, .. } = wanted;
+                match self.glance(written, below, bytes_max, at_least_one) {
+                    Ok(Glance::Read(out)) if out.bytes == 0 => {
+                        break Ok(ReadOut { next: from, ..out });
+                    }
+                    Ok(Glance::Read(out)) => break Ok(out),
+                    // The batch was written to disk meanwhile, so read the disk again.
+                    Ok(Glance::Wanted(_)) => {}
+                    Err(error) => break Err(error),
                 }
-                Ok(None) if stored.below == wanted.below => {
-                    break Ok(ReadOut::nothing(wanted.below));
-                }
-                Ok(None) => {}
+            };
+            if read.is_err() && !self.0.is_closed() {
+                // If retention has removed the segment meanwhile, report that instead of the read
+                // error.
+                self.0.state.borrow().must_have(from)?;
             }
-            // The disk has only a gap from the wanted offset on, so the next batch is in memory.
-            let Wanted { below, bytes_max, at_least_one, .. } = wanted;
-            match self.glance(written, below, bytes_max, at_least_one) {
-                Ok(Glance::Read(out)) if out.bytes == 0 => break Ok(ReadOut { next: from, ..out }),
-                Ok(Glance::Read(out)) => break Ok(out),
-                // The batch was written to disk meanwhile, so read the disk again.
-                Ok(Glance::Wanted(_)) => {}
-                Err(error) => break Err(error),
-            }
-        };
-        if read.is_err() && !self.0.is_closed() {
-            // If retention has removed the segment meanwhile, report that instead of the read
-            // error.
-            self.0.state.borrow().must_have(from)?;
-        }
-        read
+            read
+        })
     }
 
     /// The file and the position of the first batch that a read from `from` returns. `None` if no segment has that batch

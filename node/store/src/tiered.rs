@@ -12,7 +12,7 @@ use flowstone_log::scheduling::Class;
 use flowstone_log::{
     Activity, End, Epochs, FileKind, ProducerState, RemotePart, Scanner, Segment, Step, recovery,
 };
-use flowstone_runtime::{Buffer, PAGE_BYTES, fs, wall_clock};
+use flowstone_runtime::{Boxed, Buffer, PAGE_BYTES, fs, wall_clock};
 use flowstone_types::{Offset, Timestamp};
 use tracing::warn;
 
@@ -302,20 +302,22 @@ pub(crate) async fn store_remote_part(log: &Inner, base: Offset) -> Result<(), S
     Ok(())
 }
 
-async fn write_remote_part(log: &Inner, base: Offset) -> Result<(), StorageError> {
-    let part = {
-        let state = log.state.borrow();
-        state.must_go_on()?;
-        let core = &state.core;
-        // The end is the base of a segment, also if the log starts inside of that.
-        let end = core.locate(core.local_start()).base.max(base);
-        RemotePart::new(core.start(), end, core.epochs.clone())
-    };
-    let write = async || write_file(&log.path(), names::TIERED, part.encode()).await;
-    log.log_dir().with_reserve(write).await.inspect_err(|error| {
-        if !error.may_pass() {
-            log.fail(error);
-        }
+fn write_remote_part(log: &Inner, base: Offset) -> Boxed<'_, Result<(), StorageError>> {
+    Box::pin(async move {
+        let part = {
+            let state = log.state.borrow();
+            state.must_go_on()?;
+            let core = &state.core;
+            // The end is the base of a segment, also if the log starts inside of that.
+            let end = core.locate(core.local_start()).base.max(base);
+            RemotePart::new(core.start(), end, core.epochs.clone())
+        };
+        let write = async || write_file(&log.path(), names::TIERED, part.encode()).await;
+        log.log_dir().with_reserve(write).await.inspect_err(|error| {
+            if !error.may_pass() {
+                log.fail(error);
+            }
+        })
     })
 }
 

@@ -5,7 +5,7 @@ use crate::lookup::Lookup;
 use crate::{Address, CallError, LoginError, Security};
 use flowstone_client::{Error, SaslError, Software};
 use flowstone_runtime::local::{Notify, oneshot};
-use flowstone_runtime::{connect, deadline, now, spawn, version};
+use flowstone_runtime::{Boxed, connect, deadline, now, spawn, version};
 use flowstone_schema::Request;
 use flowstone_tls::credentials::Credentials;
 use flowstone_types::Instant;
@@ -226,16 +226,18 @@ impl Inner {
 
     /// Opens a connection, asks for the supported versions, and logs in if the peer wants that. Its result counts unless a call gave up meanwhile: the
     /// kernel may take minutes for an address that does not answer.
-    async fn attempt(self: Rc<Self>, attempt: u64) {
-        let opened = self.connect(attempt).await;
-        if !self.is_current(attempt) {
-            return;
-        }
-        *self.state.borrow_mut() = match opened {
-            Ok((open, until)) => State::Open(Rc::new(open), until),
-            Err(why) => State::Closed(Some(why)),
-        };
-        self.changed.notify_all();
+    fn attempt(self: Rc<Self>, attempt: u64) -> Boxed<'static, ()> {
+        Box::pin(async move {
+            let opened = self.connect(attempt).await;
+            if !self.is_current(attempt) {
+                return;
+            }
+            *self.state.borrow_mut() = match opened {
+                Ok((open, until)) => State::Open(Rc::new(open), until),
+                Err(why) => State::Closed(Some(why)),
+            };
+            self.changed.notify_all();
+        })
     }
 
     /// Whether somebody still waits for this attempt.

@@ -9,7 +9,7 @@ use flowstone_host::read_secrets;
 use flowstone_http::escaped;
 use flowstone_links::http::{Limits, Proxy, Response, Server, Url};
 use flowstone_runtime::local::Notify;
-use flowstone_runtime::{deadline, now, offload_remote, sleep_until, spawn, wall_clock};
+use flowstone_runtime::{Boxed, deadline, now, offload_remote, sleep_until, spawn, wall_clock};
 use flowstone_s3::{CredentialSource, Credentials, Lease, error_code};
 use flowstone_tls::ClientTls;
 use flowstone_types::Instant;
@@ -78,19 +78,21 @@ impl Renewed {
         deadline(now().after(patience), self.fetched.notified()).await;
     }
 
-    async fn fetch(self: Rc<Self>) {
-        sleep_until(self.earliest.get()).await;
-        let lease = self.origin.lease().await;
-        self.earliest.set(now().after(INTERVAL_MIN));
-        self.due.set(now().after(lease.as_ref().map_or(RETRY_AFTER, |lease| lease.length)));
-        let mut current = self.current.borrow_mut();
-        match lease {
-            Err(why) if current.is_ok() => {
-                warn!("cannot renew the credentials for S3; the last ones stay in use: {why}");
+    fn fetch(self: Rc<Self>) -> Boxed<'static, ()> {
+        Box::pin(async move {
+            sleep_until(self.earliest.get()).await;
+            let lease = self.origin.lease().await;
+            self.earliest.set(now().after(INTERVAL_MIN));
+            self.due.set(now().after(lease.as_ref().map_or(RETRY_AFTER, |lease| lease.length)));
+            let mut current = self.current.borrow_mut();
+            match lease {
+                Err(why) if current.is_ok() => {
+                    warn!("cannot renew the credentials for S3; the last ones stay in use: {why}");
+                }
+                lease => *current = lease.map(|lease| lease.credentials),
             }
-            lease => *current = lease.map(|lease| lease.credentials),
-        }
-        self.fetched.notify_all();
+            self.fetched.notify_all();
+        })
     }
 }
 

@@ -130,6 +130,7 @@ pub mod fs {
     use std::time::Duration;
 
     use super::{Buffer, Bytes, DirEntry, File, OpenOptions, PAGE_BYTES, Path, Space, io, ring};
+    use crate::Boxed;
 
     /// Paces the removal of a file. The function gets the bytes that a step has freed and the
     /// step's duration, and returns the pause before the next step. It is called on another thread.
@@ -198,21 +199,23 @@ pub mod fs {
     }
 
     /// Reads a small file as a whole.
-    pub async fn read(path: &Path) -> io::Result<Vec<u8>> {
-        let file = File::open(path, OpenOptions::default()).await?;
-        let mut bytes = Vec::new();
-        loop {
-            // The buffer has one byte more than is left, so the last read is short and ends the loop.
-            let left = (file.len().await? as usize).saturating_sub(bytes.len());
-            let buffer = Buffer::with_capacity((left + 1).min(READ_BYTES));
-            let (result, buffer) = file.read_at(buffer, bytes.len() as u64).await;
-            result?;
-            bytes.extend_from_slice(&buffer);
-            if buffer.len() < buffer.capacity() {
-                file.close().await?;
-                return Ok(bytes);
+    pub fn read(path: &Path) -> Boxed<'_, io::Result<Vec<u8>>> {
+        Box::pin(async move {
+            let file = File::open(path, OpenOptions::default()).await?;
+            let mut bytes = Vec::new();
+            loop {
+                // The buffer has one byte more than is left, so the last read is short and ends the loop.
+                let left = (file.len().await? as usize).saturating_sub(bytes.len());
+                let buffer = Buffer::with_capacity((left + 1).min(READ_BYTES));
+                let (result, buffer) = file.read_at(buffer, bytes.len() as u64).await;
+                result?;
+                bytes.extend_from_slice(&buffer);
+                if buffer.len() < buffer.capacity() {
+                    file.close().await?;
+                    return Ok(bytes);
+                }
             }
-        }
+        })
     }
 
     /// The suffix of a file that [`write_atomic`] has not finished.
@@ -220,29 +223,31 @@ pub mod fs {
 
     /// Replaces a small file atomically: after a crash, it holds either the old bytes or the new ones. The new
     /// bytes are on stable storage on return. Writes `<path>.tmp` first.
-    pub async fn write_atomic(path: &Path, bytes: Vec<u8>) -> io::Result<()> {
-        let mut temporary = path.as_os_str().to_owned();
-        temporary.push(TEMPORARY);
-        let temporary = Path::new(&temporary);
-        let replace = async {
-            let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
-            let file = File::open(temporary, options).await?;
-            // A crash may have left an old temporary file.
-            file.set_len(0).await?;
-            file.write_at(vec![Bytes::from(bytes)], 0).await?;
-            file.sync().await?;
-            file.close().await?;
-            rename(temporary, path).await
-        };
-        if let Err(error) = replace.await {
-            // If the disk is full, it needs the temporary file's space.
-            let _ = remove_file(temporary).await;
-            return Err(error);
-        }
-        match path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => sync_dir(parent).await,
-            _ => sync_dir(Path::new(".")).await,
-        }
+    pub fn write_atomic(path: &Path, bytes: Vec<u8>) -> Boxed<'_, io::Result<()>> {
+        Box::pin(async move {
+            let mut temporary = path.as_os_str().to_owned();
+            temporary.push(TEMPORARY);
+            let temporary = Path::new(&temporary);
+            let replace = async {
+                let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
+                let file = File::open(temporary, options).await?;
+                // A crash may have left an old temporary file.
+                file.set_len(0).await?;
+                file.write_at(vec![Bytes::from(bytes)], 0).await?;
+                file.sync().await?;
+                file.close().await?;
+                rename(temporary, path).await
+            };
+            if let Err(error) = replace.await {
+                // If the disk is full, it needs the temporary file's space.
+                let _ = remove_file(temporary).await;
+                return Err(error);
+            }
+            match path.parent() {
+                Some(parent) if !parent.as_os_str().is_empty() => sync_dir(parent).await,
+                _ => sync_dir(Path::new(".")).await,
+            }
+        })
     }
 
     /// The most bytes that [`read`] reads at once.

@@ -72,7 +72,7 @@ pub use net::{
 pub use prefetch::prefetch;
 pub use ring::{DiskBlocking, block_on, catch_termination, end_on_any_panic, set_disks};
 pub use task::{
-    busy_nanos, deadline, give_way, hangups, loop_delays, now, offload, offload_costly,
+    Boxed, busy_nanos, deadline, give_way, hangups, loop_delays, now, offload, offload_costly,
     offload_login, offload_remote, open_files_max, random_bytes, random_u64, shard_count,
     shard_index, sleep, sleep_until, sleeps, spawn, stalled_since, termination, turn_began,
     wall_clock, watch_stalls, yield_now,

@@ -14,6 +14,10 @@ use signal_hook::consts::SIGHUP;
 use crate::histogram::Histogram;
 use crate::ring;
 
+/// A future behind a pointer. The compiler copies an `async fn` into each crate that awaits it. A large function that is off the path
+/// of a produce and a fetch returns this type instead, and is compiled once.
+pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
 /// Starts a task on this shard. It cannot be cancelled. A task that should stop must watch a flag or a queue.
 /// The task does not run before the caller yields.
 pub fn spawn(task: impl Future<Output = ()> + 'static) {

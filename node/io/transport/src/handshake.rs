@@ -6,7 +6,7 @@
 use crate::patience::within;
 use crate::secured::Secured;
 use flowstone_runtime::local::Semaphore;
-use flowstone_runtime::{Buffer, Connection, PAGE_BYTES, now, offload_login};
+use flowstone_runtime::{Boxed, Buffer, Connection, PAGE_BYTES, now, offload_login};
 use flowstone_tls::{RECORD_BYTES_MAX, Refusal, Session};
 use std::io;
 use std::time::Duration;
@@ -50,19 +50,21 @@ impl Default for Turns {
 }
 
 /// Performs the handshake.
-pub async fn perform(
-    socket: &Connection,
-    tls: &Secured,
-    turns: &Turns,
-) -> Result<(), HandshakeError> {
-    let ended = talk(socket, tls, turns).await;
-    if let Err(HandshakeError::Refused(_)) = &ended {
-        within(FAREWELL, socket, read_on(socket)).await;
-    }
-    if ended.is_err() {
-        socket.shutdown();
-    }
-    ended
+pub fn perform<'a>(
+    socket: &'a Connection,
+    tls: &'a Secured,
+    turns: &'a Turns,
+) -> Boxed<'a, Result<(), HandshakeError>> {
+    Box::pin(async move {
+        let ended = talk(socket, tls, turns).await;
+        if let Err(HandshakeError::Refused(_)) = &ended {
+            within(FAREWELL, socket, read_on(socket)).await;
+        }
+        if ended.is_err() {
+            socket.shutdown();
+        }
+        ended
+    })
 }
 
 async fn talk(socket: &Connection, tls: &Secured, turns: &Turns) -> Result<(), HandshakeError> {

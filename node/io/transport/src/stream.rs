@@ -34,10 +34,7 @@ impl Stream {
     /// error, the connection is shut down.
     pub async fn handshake(&self, turns: &Turns) -> Result<(), HandshakeError> {
         match &self.tls {
-            Some(tls) if tls.is_handshaking() => {
-                // Boxed, so that plain connections have no room for it.
-                Box::pin(handshake::perform(&self.socket, tls, turns)).await
-            }
+            Some(tls) if tls.is_handshaking() => handshake::perform(&self.socket, tls, turns).await,
             Some(_) | None => Ok(()),
         }
     }

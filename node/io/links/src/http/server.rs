@@ -7,7 +7,7 @@ use crate::lookup::Lookup;
 use bytes::Bytes;
 use flowstone_http::{Head, HttpError, Parser};
 use flowstone_runtime::local::Semaphore;
-use flowstone_runtime::{Buffer, Connection, connect, deadline, now};
+use flowstone_runtime::{Boxed, Buffer, Connection, connect, deadline, now};
 use flowstone_tls::ClientTls;
 use flowstone_transport::{Stream, Turns};
 use flowstone_types::Instant;
@@ -137,41 +137,43 @@ impl Server {
     }
 
     async fn connect(&self) -> Result<Open, HttpError> {
-        let open = deadline(now().after(self.silence), Box::pin(self.open())).await;
+        let open = deadline(now().after(self.silence), self.open()).await;
         open.ok_or(HttpError::TimedOut(self.silence))?.map_err(HttpError::Connect)
     }
 
-    async fn open(&self) -> Result<Open, String> {
-        let to = self.url.address();
-        let socket = match &self.proxy {
-            None => self.socket(to).await?,
-            Some(proxy) => {
-                self.socket(&proxy.address).await.map_err(|why| format!("the proxy: {why}"))?
+    fn open(&self) -> Boxed<'_, Result<Open, String>> {
+        Box::pin(async move {
+            let to = self.url.address();
+            let socket = match &self.proxy {
+                None => self.socket(to).await?,
+                Some(proxy) => {
+                    self.socket(&proxy.address).await.map_err(|why| format!("the proxy: {why}"))?
+                }
+            };
+            let mut open = Open { stream: Stream::plain(socket.clone()), silence: self.silence };
+            if !self.url.is_https() {
+                return Ok(open);
             }
-        };
-        let mut open = Open { stream: Stream::plain(socket.clone()), silence: self.silence };
-        if !self.url.is_https() {
-            return Ok(open);
-        }
-        if let Some(Proxy { address, authorization }) = &self.proxy {
-            let failed = |why: HttpError| format!("the proxy {address}: {why}");
-            let request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n{authorization}\r\n");
-            open.send(vec![request.into()]).await.map_err(failed)?;
-            let status = open.head(&mut Parser::new(usize::MAX)).await.map_err(failed)?.status;
-            if status >= 300 {
-                return Err(format!(
-                    "the proxy {address}: it refuses a tunnel to {to} with HTTP status {status}"
-                ));
+            if let Some(Proxy { address, authorization }) = &self.proxy {
+                let failed = |why: HttpError| format!("the proxy {address}: {why}");
+                let request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n{authorization}\r\n");
+                open.send(vec![request.into()]).await.map_err(failed)?;
+                let status = open.head(&mut Parser::new(usize::MAX)).await.map_err(failed)?.status;
+                if status >= 300 {
+                    return Err(format!(
+                        "the proxy {address}: it refuses a tunnel to {to} with HTTP status {status}"
+                    ));
+                }
             }
-        }
-        let tls = self.tls.as_ref().ok_or("https needs TLS settings")?;
-        open.stream =
-            Stream::secured(socket, tls.connect(&to.host).map_err(|why| why.to_string())?);
-        let stream = open.stream.clone();
-        let turns = Rc::clone(&self.turns);
-        let handshake = apart(async move { stream.handshake(&turns).await });
-        handshake.await.map_err(|error| format!("{to}: {error}"))?;
-        Ok(open)
+            let tls = self.tls.as_ref().ok_or("https needs TLS settings")?;
+            open.stream =
+                Stream::secured(socket, tls.connect(&to.host).map_err(|why| why.to_string())?);
+            let stream = open.stream.clone();
+            let turns = Rc::clone(&self.turns);
+            let handshake = apart(async move { stream.handshake(&turns).await });
+            handshake.await.map_err(|error| format!("{to}: {error}"))?;
+            Ok(open)
+        })
     }
 
     /// `localhost` often has an IPv6 and an IPv4 address, and the server listens on one of them.

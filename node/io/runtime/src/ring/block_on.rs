@@ -22,18 +22,23 @@ impl Wake for Woken {
 ///
 /// The thread keeps two file descriptors until the process ends, so only threads that live long should call this.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    let mut output = None;
+    poll_until_ready(&mut |context| future.as_mut().poll(context).map(|it| output = Some(it)));
+    output.expect("the future was ready")
+}
+
+/// Not generic, because the command calls [`block_on`] in hundreds of places.
+fn poll_until_ready(poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>) {
     let shard =
         current().unwrap_or_else(|| Shard::on_this_thread().expect("two files can be opened"));
     let woken = Arc::new(Woken(AtomicBool::new(true)));
     let waker = Waker::from(Arc::clone(&woken));
-    let mut future = pin!(future);
     let mut completions = Vec::new();
     shard.read_clock();
     loop {
-        if woken.0.swap(false, Relaxed)
-            && let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker))
-        {
-            return output;
+        if woken.0.swap(false, Relaxed) && poll(&mut Context::from_waker(&waker)).is_ready() {
+            return;
         }
         shard.executor.run_round();
         shard.read_clock();
