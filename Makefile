@@ -12,8 +12,8 @@ BUILD_FAULTS := cargo build --profile seeds --locked -p flowstone-faults
 COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clients/venv/bin/python benches/compare
 # Only the two programs read this variable, and the gate does not set it: a commit rebuilds no library and no test.
 VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
-DIST_TIME := with link-time and profile-guided optimisation. On two cores, that takes about 30 minutes, or 55 with a training.
-TRAINING := $(if $(PROFDATA),,jars python profdata)
+DIST_TIME := with link-time optimisation. On two cores, that takes about 15 minutes, or 35 with TRAIN=1.
+TRAINING := $(if $(PROFDATA),,$(if $(TRAIN),jars python profdata))
 
 .PHONY: dist help build image packages packages-fips repository packages-test demo cluster hybrid check test test-all test-status test-arm test-kernel fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
 .DEFAULT_GOAL := help
@@ -34,7 +34,7 @@ image: $(if $(IMAGE_PROGRAMS),cargo,build) ## Builds the container image, withou
 	@$(SETUP) base image
 	@python3 packaging/build_image.py --binaries $(or $(IMAGE_PROGRAMS),$(BUILD)/release) $(if $(IMAGE_ROOT),--root $(IMAGE_ROOT),--out $(BUILD)/flowstone-image.tar)
 
-packages: cargo ## Builds the deb and the rpm, with their debug symbols, into the build directory.
+packages: cargo ## Builds the deb and the rpm, with their debug symbols, into the build directory. TRAIN=1 adds the profile-guided optimisation of a release.
 	@$(SETUP) base packages $(TRAINING)
 	@echo "Compiling flowstoned and flowstone, $(DIST_TIME)"
 	@python3 packaging/build.py

@@ -98,7 +98,7 @@ def compile_programs(target: Path, is_fips: bool) -> Path:
     flags = [os.environ.get("RUSTFLAGS", ""), *(f"--remap-path-prefix={here}={there}" for here, there in maps.items())]
     c_flags = " ".join(f"-ffile-prefix-map={here}={there}" for here, there in maps.items())
     env = os.environ | {"RUSTFLAGS": " ".join(flags).strip(), "CFLAGS": c_flags, "CARGO_INCREMENTAL": "0", "FLOWSTONE_VERSION": version().replace("~", "-")}
-    folder = profile_guided.Build(target, env, is_fips).programs(needs_training=bool(os.environ.get("TRAIN")))
+    folder = profile_guided.Build(target, env, is_fips).programs()
     for name in PROGRAMS:
         for library, text in set(re.findall(r"\((GLIBC|GCC)_([0-9.]+)\)", output("objdump", "-T", folder / name))):
             if tuple(map(int, text.split(".")))[:2] > OLDEST[library]:
@@ -374,6 +374,14 @@ def check_kind(product: Product) -> None:
             sys.exit(f"build.py: {product.binaries / name} is of the other build, not of {product.name}: see --fips")
 
 
+def keep_profile(used: Path, kept: Path) -> None:
+    """Puts the programs' profile beside the packages. If they have none, the profile of an earlier build must go."""
+    if used.exists():
+        shutil.copyfile(used, kept)
+    else:
+        kept.unlink(missing_ok=True)
+
+
 def main() -> None:
     """Builds all four packages, and lists them."""
     build = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
@@ -392,7 +400,7 @@ def main() -> None:
     for package in [*debs(product, out, work, env), *rpms(product, out, work, env)]:
         print(f"{package}  {package.stat().st_size / 1e6:.1f} MB")
     if not asked.binaries:
-        shutil.copyfile(binaries / profile_guided.PROFILE_NAME, out / f"{product.name}_{version()}.profdata")
+        keep_profile(binaries / profile_guided.PROFILE_NAME, out / f"{product.name}_{version()}.profdata")
     shutil.rmtree(work)
 
 

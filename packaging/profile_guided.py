@@ -1,30 +1,25 @@
-"""Builds both programs with the Cargo profile `dist`, and with profile-guided optimisation: `make dist`.
+"""Builds both programs with the Cargo profile `dist`: `make dist`. A release adds profile-guided optimisation.
 
-Instrumented programs run the loads of benches/compare/training.py. The compiler then optimises the programs by what was counted.
+With `TRAIN=1`, instrumented programs run the loads of benches/compare/training.py. The compiler then optimises the programs by what was counted.
 Two trainings never count the same. `PROFDATA=` names the profile of an earlier build of the same commit, and gives the same bytes again.
-
-A benchmark needs the profile of the current code. The packages keep theirs until the version, a dependency or the compiler changes.
-Functions that have changed since that training are optimised without counts.
 """
 
-import hashlib
 import os
 import re
 import shlex
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Mapping
 from pathlib import Path
 
-import build_version
 from notices import selection
 
 REPO = Path(__file__).resolve().parent.parent
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
 PROFILE_NAME = "flowstoned.profdata"
 PROGRAMS = ("flowstone", "flowstoned")
+WITHOUT_PROFILE = "Building without profile-guided optimisation, so the programs need more CPU time than those of a release. TRAIN=1 adds it."
 
 
 def run(*command: str | Path, env: Mapping[str, str]) -> None:
@@ -48,20 +43,14 @@ def llvm_profdata() -> str:
     return found
 
 
-def basis() -> str:
-    """A digest of what the names of the compiled functions depend on. A profile finds its functions by these names."""
-    files = b"".join((REPO / name).read_bytes() for name in ("Cargo.toml", "Cargo.lock"))
-    return hashlib.sha256(files + compiler_fact("commit-hash").encode()).hexdigest()
-
-
 class Build:
     """The builds of one kind of programs."""
 
     def __init__(self, target: Path, env: Mapping[str, str], is_fips: bool) -> None:
         self.target, self.env, self.is_fips = target, dict(env), is_fips
         self.out, self.work = target / "dist", target / ("training-fips" if is_fips else "training")
-        # The result of the last training. The second file has its basis, and a line that says when it was made.
-        self.profile, self.origin = self.work / PROFILE_NAME, self.work / "origin.txt"
+        # The result of the last training.
+        self.profile = self.work / PROFILE_NAME
 
     def cargo(self, target: Path, *words: str, flags: str = "", **variables: str) -> None:
         env = self.env | variables | {"RUSTFLAGS": f"{self.env.get('RUSTFLAGS', '')} {flags}".strip()}
@@ -83,9 +72,9 @@ class Build:
         """Makes the profile of the current code, unless the instrumented programs are unchanged since the last training."""
         merge, counts = llvm_profdata(), self.work / "counts"
         instrumented = self.compile(self.work, "-Cprofile-generate", RUSTC_WRAPPER=str(REPO / "packaging" / "quick_link.sh"))
-        if self.kept() and all(self.origin.stat().st_mtime > program.stat().st_mtime for program in instrumented):
+        if self.profile.exists() and all(self.profile.stat().st_mtime > program.stat().st_mtime for program in instrumented):
             return
-        self.origin.unlink(missing_ok=True)
+        self.profile.unlink(missing_ok=True)
         self.cargo(self.target, "-p", "flowstone-blast")
         for program in instrumented:
             self.script(program)
@@ -94,40 +83,46 @@ class Build:
         env = self.env | programs | {"LLVM_PROFILE_FILE": str(counts / "%m.profraw")}
         print("Training the programs, for about three minutes.", flush=True)
         run(BUILD / "clients" / "venv" / "bin" / "python", REPO / "benches" / "compare" / "training.py", env=env)
-        run(merge, "merge", "--output", self.profile, counts, env=self.env)
-        self.origin.write_text(f"{basis()}\ntrained on {time.strftime('%Y-%m-%d')} with Flowstone {build_version.of_programs()}\n")
+        # An interrupted merge must not leave a file that counts as a profile.
+        merged = self.profile.with_suffix(".new")
+        run(merge, "merge", "--output", merged, counts, env=self.env)
+        merged.rename(self.profile)
 
-    def kept(self) -> str | None:
-        """When the kept profile was made. None if there is none with the current basis."""
-        digest, _, words = (self.origin.read_text() if self.origin.exists() and self.profile.exists() else "").partition("\n")
-        return words.strip() if digest == basis() else None
-
-    def chosen_profile(self, needs_training: bool) -> Path:
-        """Prints which profile the build uses."""
+    def chosen_profile(self) -> Path | None:
+        """Prints which profile the build uses, if any."""
         if given := self.env.get("PROFDATA"):
             if not Path(given).is_file():
                 sys.exit(f"profile_guided.py: PROFDATA={given} is no file")
             print(f"Using the profile {given}, without a training.", flush=True)
             return Path(given)
-        if needs_training or not self.kept():
-            self.train()
-        hint = "" if needs_training else " TRAIN=1 trains with the current code."
-        print(f"Using the profile {self.profile}, {self.kept()}.{hint}", flush=True)
+        if not self.env.get("TRAIN"):
+            print(WITHOUT_PROFILE, flush=True)
+            return None
+        self.train()
+        print(f"Using the profile {self.profile}.", flush=True)
         return self.profile
 
-    def programs(self, needs_training: bool) -> Path:
-        """Builds both programs. Returns their folder, which also has the profile."""
-        profile, used = self.chosen_profile(needs_training).read_bytes(), self.out / PROFILE_NAME
-        self.out.mkdir(parents=True, exist_ok=True)
-        if not used.exists() or used.read_bytes() != profile:
-            used.write_bytes(profile)
+    def use(self, profile: Path | None) -> str:
+        """Puts the profile beside the programs, and returns the compiler's flags."""
+        used = self.out / PROFILE_NAME
+        if profile is None:
+            used.unlink(missing_ok=True)
+            return ""
+        counts = profile.read_bytes()
+        if not used.exists() or used.read_bytes() != counts:
+            used.write_bytes(counts)
         # LLVM would optimise for size what the training has not run. It would also warn of each function whose counts do not fit:
         # those of the programs' own crates (quick_link.sh), and those that have changed since the training.
-        for program in self.compile(self.target, f"-Cprofile-use={used} -Cllvm-args=-pgso=false -Cllvm-args=-no-pgo-warn-mismatch"):
+        return f"-Cprofile-use={used} -Cllvm-args=-pgso=false -Cllvm-args=-no-pgo-warn-mismatch"
+
+    def programs(self) -> Path:
+        """Builds both programs. Returns their folder, which also has their profile if they have one."""
+        self.out.mkdir(parents=True, exist_ok=True)
+        for program in self.compile(self.target, self.use(self.chosen_profile())):
             (self.out / program.name).unlink(missing_ok=True)
             shutil.copy2(program, self.out)
         return self.out
 
 
 if __name__ == "__main__":
-    Build(BUILD, os.environ, is_fips=False).programs(needs_training=True)
+    Build(BUILD, os.environ, is_fips=False).programs()

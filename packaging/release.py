@@ -81,7 +81,7 @@ def build(release: Release, goal: str) -> None:
     is_fips = package != "flowstone"
     # The packages of an earlier build must not get into the release.
     shutil.rmtree(built, ignore_errors=True)
-    make(goal)
+    make(goal, "TRAIN=1")
     release.files.mkdir(parents=True, exist_ok=True)
     for file in [*built.glob("*.deb"), *built.glob("*.rpm")]:
         # GitHub would replace the tilde of a pre-release itself, and the checksums would name files that do not exist.

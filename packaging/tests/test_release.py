@@ -69,7 +69,8 @@ class Workflow:
         if goal != "image":
             name, version, out = release.GOALS[goal], of_packages(self.version), release.BUILD / "packages"
             stand_ins.packages(out, name, version, platform.machine())
-            (out / f"{name}_{version}.profdata").write_text(platform.machine())
+            if "TRAIN=1" in settings:
+                (out / f"{name}_{version}.profdata").write_text(platform.machine())
             return
         root = build_image.Archive()
         root.add("/usr/bin/flowstone", Path(settings[0].removeprefix("IMAGE_PROGRAMS="), "flowstone").read_bytes())
