@@ -1,47 +1,33 @@
 //! The command `flowstone`: everything an operator does with a cluster, and with a node's files.
 //!
-//! Each subcommand is one file in `commands`. `client` talks to brokers, `dump` reads a node's
-//! files, `bench` is the load generator, and `failure` has the exit statuses.
+//! Each subcommand is one file in `commands`. Those that move records, and the parts that all share, are in the crate below `core/`.
 
-// This module comes first, so that its macros apply to all other modules.
+// Its `eprint!` and `eprintln!` replace the standard macros in all modules.
 #[macro_use]
-mod streams;
+extern crate flowstone_cli_core;
 
-mod backup;
-mod bench;
-mod client;
 mod commands;
 mod console;
-mod decode;
 mod disk;
 #[cfg(test)]
 mod docs;
 mod doctor;
 mod drill;
-mod dump;
-mod durable;
-mod failure;
 mod finding;
 mod host;
-mod output;
-mod outside;
-mod protection;
-mod random;
-mod record_json;
-mod schemas;
 mod size;
 mod survey;
 mod tiered;
-mod time;
-mod units;
 
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use client::{Cluster, OwnNode, PACKAGED_FILE, Security};
+use flowstone_cli_core::{
+    BOOTSTRAP, Common, backup, bench, client, decode, dump, durable, failure, http, node_config,
+    output, random, record_json, schemas, streams, time, units,
+};
+
 use failure::{EXIT_CODES, FAILED, Failure};
 
 /// `make build` and `make packages` add the commit to a version between releases (packaging/build_version.py).
@@ -50,91 +36,9 @@ const VERSION: &str = match option_env!("FLOWSTONE_VERSION") {
     None => env!("CARGO_PKG_VERSION"),
 };
 
-/// The bootstrap address if the user names none.
-const BOOTSTRAP: &str = "127.0.0.1:9092";
-
 /// Help is wrapped at this width, whatever the terminal's width is. In a narrower wrap, examples
 /// would get line breaks, and could not be pasted.
 const HELP_COLUMNS: usize = 132;
-
-/// What every command takes.
-#[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Global options")]
-pub struct Common {
-    /// Bootstrap brokers, host:port, separated by commas [default: those of --command-config, or 127.0.0.1:9092]
-    #[arg(short = 'b', long, value_name = "HOST:PORT", env = "FLOWSTONE_BOOTSTRAP", value_parser = units::trimmed::<String>, global = true)]
-    bootstrap_server: Option<String>,
-    /// File with Kafka's client properties: bootstrap.servers, security.protocol, ssl.* and sasl.*
-    #[arg(long, value_name = "FILE", env = "FLOWSTONE_COMMAND_CONFIG", global = true)]
-    command_config: Option<PathBuf>,
-    /// Take the brokers and the client properties from this profile (see `flowstone profiles`)
-    #[arg(long, value_name = "NAME", env = "FLOWSTONE_PROFILE", value_parser = units::trimmed::<String>, global = true)]
-    profile: Option<String>,
-    /// Without -b and --command-config, connect to the cluster of the node with this server.properties, as that node does
-    /// [default: /etc/flowstone/server.properties, if it is readable and needs credentials]
-    #[arg(long, value_name = "FILE", env = "FLOWSTONE_NODE_CONFIG", global = true)]
-    node_config: Option<PathBuf>,
-    /// Print JSON instead of tables
-    #[arg(long, global = true)]
-    json: bool,
-    /// How long a request may take, such as 500ms or 30s
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = units::duration, global = true)]
-    timeout: Duration,
-    /// The brokers that the file of `--command-config` names.
-    #[arg(skip)]
-    bootstrap_of_file: Option<String>,
-    /// The node whose address and credentials are used. Only if the user has named neither brokers nor client properties.
-    #[arg(skip)]
-    own_node: Option<OwnNode>,
-}
-
-impl Common {
-    fn connect(&self) -> Result<Cluster, Failure> {
-        Cluster::connect(self.bootstrap(), self.timeout, self.security()?)
-    }
-
-    /// The brokers to ask first.
-    fn bootstrap(&self) -> &str {
-        let own = self.own_node.as_ref().map(|node| &*node.address);
-        self.stated_bootstrap().or(own).unwrap_or(BOOTSTRAP)
-    }
-
-    /// The bootstrap brokers that the user has named, with `-b` or in the file of
-    /// `--command-config`.
-    fn stated_bootstrap(&self) -> Option<&str> {
-        self.bootstrap_server.as_deref().or(self.bootstrap_of_file.as_deref())
-    }
-
-    /// How connections are secured.
-    fn security(&self) -> Result<Security, Failure> {
-        match (&self.command_config, &self.own_node) {
-            (Some(file), _) => Security::read(file),
-            (None, Some(node)) => node.security(),
-            (None, None) => Ok(Security::default()),
-        }
-    }
-
-    /// Whether the user has named neither brokers nor client properties. Only then may a node's credentials be used.
-    fn names_no_cluster(&self) -> bool {
-        self.bootstrap_server.is_none() && self.command_config.is_none()
-    }
-
-    /// Takes the address and the credentials from the node of `--node-config`. Without that option,
-    /// takes those of the node that the deb or rpm package has installed, if it needs credentials.
-    fn find_own_node(&mut self) -> anyhow::Result<()> {
-        match &self.node_config {
-            _ if !self.names_no_cluster() => {}
-            Some(file) => self.own_node = OwnNode::of(commands::format::load(file)?),
-            None => self.use_node_if_secured(OwnNode::of_file(Path::new(PACKAGED_FILE))),
-        }
-        Ok(())
-    }
-
-    /// Uses this node if it needs credentials and the user has named no cluster. Otherwise, uses no node.
-    fn use_node_if_secured(&mut self, node: Option<OwnNode>) {
-        self.own_node = node.filter(|node| self.names_no_cluster() && node.is_secured());
-    }
-}
 
 /// Work with Flowstone, or with any Kafka cluster.
 #[derive(Parser, Debug)]

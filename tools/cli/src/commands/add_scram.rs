@@ -1,7 +1,7 @@
 //! The SCRAM credentials that a new cluster starts with: `--add-scram` in the syntax of kafka-storage (KIP-900), and the file of
 //! `--scram-users`.
 
-use crate::outside::OUTSIDE;
+use crate::node_config::OUTSIDE;
 use crate::record_json::BASE64;
 use base64::Engine;
 use flowstone_config::properties::{self, Property};

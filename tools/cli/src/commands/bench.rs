@@ -216,12 +216,12 @@ impl Shared {
 
     /// The connections, each with its share of the partitions that its broker leads. With fewer
     /// partitions than connections, several share one.
-    fn lanes<L: Load>(
+    fn lanes<L: Load + Send + 'static>(
         &self,
         cluster: &mut Cluster,
         topic: &Topic,
         mut load: impl FnMut(&Connection, &[i32]) -> Result<L, Failure>,
-    ) -> anyhow::Result<Vec<Lane<L>>> {
+    ) -> anyhow::Result<Vec<Lane>> {
         let leaders: Vec<(i32, Vec<i32>)> =
             topic.by_leader(&topic.indices())?.into_iter().collect();
         let connections = self.connections.unwrap_or(leaders.len());
@@ -239,23 +239,23 @@ impl Shared {
             let mine = partitions_of(partitions, nth, among);
             let load = load(cluster.node(*leader)?, &mine)?;
             let address = cluster.brokers[leader].address.clone();
-            lanes.push(Lane::new(cluster.open_wire(&address)?, address, load)?);
+            lanes.push(Lane::new(cluster.open_wire(&address)?, address, Box::new(load))?);
         }
         Ok(lanes)
     }
 
-    fn run<L: Load + Send>(
+    fn run(
         &self,
         common: &Common,
         verb: &'static str,
-        lanes: Vec<Lane<L>>,
+        lanes: Vec<Lane>,
         rate: Option<f64>,
     ) -> anyhow::Result<()> {
         if rate.is_some_and(|rate| !rate.is_finite() || rate <= 0.0) {
             return Err(Failure::Usage("--rate must be more than 0".to_owned()).into());
         }
         // The CPU time of one of several leaders would be set against the bytes of all.
-        let peer = |lane: &Lane<L>| lane.addresses().map(|(_, peer)| peer);
+        let peer = |lane: &Lane| lane.addresses().map(|(_, peer)| peer);
         let has_one_leader = lanes.iter().all(|lane| peer(lane) == peer(&lanes[0]));
         let broker = lanes.first().filter(|_| has_one_leader).and_then(Lane::addresses);
         let broker = broker.and_then(|(own, peer)| listening_on(own, peer));
@@ -268,7 +268,7 @@ impl Shared {
         };
         let progress = Progress::default();
         let total = lanes.len();
-        let mut parts: Vec<Vec<Lane<L>>> = (0..self.threads).map(|_| Vec::new()).collect();
+        let mut parts: Vec<Vec<Lane>> = (0..self.threads).map(|_| Vec::new()).collect();
         for (at, lane) in lanes.into_iter().enumerate() {
             parts[at % self.threads].push(lane);
         }
@@ -285,7 +285,7 @@ impl Shared {
             let before = watch(&run, &progress, broker, || {
                 threads.iter().all(ScopedJoinHandle::is_finished)
             });
-            let mut outcome = Outcome::new();
+            let mut outcome = Outcome::default();
             for thread in threads {
                 outcome.add(&thread.join().expect("a driver does not panic")?);
             }

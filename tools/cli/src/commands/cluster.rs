@@ -212,7 +212,7 @@ fn api_versions(common: &Common, cluster: &mut Cluster, broker: Option<i32>) -> 
         return Ok(print_json(&json!({ "broker": address, "apis": apis, "features": features }))?);
     }
     apis.print(false)?;
-    if features.len() > 0 {
+    if !features.is_empty() {
         say("")?;
         features.print(false)?;
     }

@@ -22,7 +22,7 @@ use rustix::io::Errno;
 use super::add_scram;
 use super::format::{self, Format};
 use crate::failure::Failure;
-use crate::outside::OUTSIDE;
+use crate::node_config::{OUTSIDE, own_host_name};
 use crate::{Common, random};
 
 /// The line that the node logs when it is ready. Testcontainers waits for it.
@@ -78,7 +78,7 @@ pub fn prepare(common: &Common, plan: &Plan, path: &Path) -> anyhow::Result<Conf
     let config = load(plan, path)?;
     write(plan, path)?;
     check_owner(Path::new(&config.metadata_dir))?;
-    check_directories(&config, &format::own_host_name(), &Disk).map_err(Failure::Usage)?;
+    check_directories(&config, &own_host_name(), &Disk).map_err(Failure::Usage)?;
     format_if_new(common, plan, &config)?;
     Ok(config)
 }
@@ -154,7 +154,7 @@ fn format_if_new(common: &Common, plan: &Plan, config: &Config) -> anyhow::Resul
         .map(str::parse::<InitialControllers>)
         .transpose()
         .context("KAFKA_INITIAL_CONTROLLERS")?;
-    let is_alone = is_standalone(config, &format::own_host_name());
+    let is_alone = is_standalone(config, &own_host_name());
     if is_dynamic_voter && plan.initial_controllers.is_none() && !is_alone {
         eprintln!(
             "flowstone: this controller waits for a running quorum. To start a new one, set KAFKA_CONTROLLER_QUORUM_VOTERS or \

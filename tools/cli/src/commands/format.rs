@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
-use flowstone_config::{Config, Loaded, Problems};
+use flowstone_config::Config;
 use flowstone_log::{MetaProperties, names};
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::features::{KRAFT_VERSION, METADATA_VERSION};
@@ -25,8 +25,8 @@ use super::produce::now_ms;
 use crate::durable::sync_parent;
 use crate::failure::Failure;
 use crate::host::{Root, is_dir_encrypted};
+use crate::node_config::{OUTSIDE, advertised_host, read_config};
 use crate::output::{Table, print_json, say};
-use crate::outside::OUTSIDE;
 use crate::{Common, random};
 
 const FORMAT_EXAMPLES: &str = "\
@@ -389,25 +389,6 @@ impl Info {
     }
 }
 
-/// Reads a node's configuration; warnings go to standard error. Unlike a start, it needs no JAAS lines.
-pub fn load(path: &Path) -> anyhow::Result<Config> {
-    read_config(path, |file| Config::load_for_tool(file, OUTSIDE))
-}
-
-fn read_config(
-    path: &Path,
-    parse: impl FnOnce(flowstone_config::File<'_>) -> Result<Loaded, Problems>,
-) -> anyhow::Result<Config> {
-    let name = path.display().to_string();
-    let bytes = fs::read(path).with_context(|| name.clone())?;
-    let file = flowstone_config::File { name: &name, bytes: &bytes };
-    let Loaded { config, warnings } = parse(file)?;
-    for warning in warnings {
-        eprintln!("flowstone: {warning}");
-    }
-    Ok(config)
-}
-
 /// A log directory: whose it is, and why the node of a configuration cannot use it.
 pub struct Directory {
     /// Where it is.
@@ -494,16 +475,6 @@ fn write_durably(path: &Path, bytes: &[u8], prepare: impl FnOnce(&Path)) -> io::
     fs::rename(&temporary, path)?;
     sync_parent(path)?;
     sync_parent(dir) // The directory may be new too.
-}
-
-/// The host under which others reach a listener. For a listener on all interfaces, that is this machine's name.
-pub fn advertised_host(host: Option<&str>) -> String {
-    host.filter(|host| !["0.0.0.0", "::"].contains(host)).map_or_else(own_host_name, str::to_owned)
-}
-
-/// The name that a listener without a host advertises.
-pub fn own_host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 /// Checks a cluster id.

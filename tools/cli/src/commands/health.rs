@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use clap::Args;
 
-use super::format::load;
 use crate::client::{Cluster, OwnNode, address};
 use crate::doctor::{self, ClusterFacts, Target};
 use crate::failure::Failure;
 use crate::finding::{self, Finding, State};
+use crate::node_config::load;
 use crate::{Common, units};
 
 /// The help of `cluster health`.

@@ -6,10 +6,10 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::format::load;
 use crate::Common;
 use crate::finding::{self, State};
 use crate::host::{self, Change, Failed, Root};
+use crate::node_config::load;
 use crate::output::{Table, say};
 
 const CHECK_EXAMPLES: &str = "\

@@ -4,13 +4,10 @@ pub mod acls;
 mod add_scram;
 pub mod audit;
 pub mod bench;
-pub mod change;
 pub mod cluster;
 pub mod completions;
 pub mod configs;
-pub mod consume;
 pub mod container;
-mod decrypt;
 pub mod disk;
 pub mod doctor;
 pub mod drill;
@@ -21,16 +18,13 @@ pub mod group_members;
 pub mod groups;
 mod health;
 pub mod host;
-pub mod keygen;
 pub mod log;
 pub mod metadata;
-pub mod mirror;
 pub mod new_owner;
 mod offsets;
 mod offsets_file;
 pub mod partitions;
 pub mod pod;
-pub mod produce;
 pub mod profiles;
 pub mod quorum;
 pub mod quotas;
@@ -49,17 +43,9 @@ mod under_replicated;
 pub mod users;
 pub mod who;
 
-use crate::failure::Failure;
+pub use flowstone_cli_core::commands::{change, consume, key_value, mirror, produce};
 
-/// Reads `key=value`; the value may hold more of `=`.
-pub fn key_value(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.trim().is_empty() => {
-            Ok((key.trim().to_owned(), value.to_owned()))
-        }
-        _ => Err("expected KEY=VALUE".to_owned()),
-    }
-}
+use crate::failure::Failure;
 
 /// Runs the same for several names, and goes on after one that fails; the last failure counts.
 pub fn for_each(

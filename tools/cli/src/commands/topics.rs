@@ -418,7 +418,7 @@ fn add_partitions(
 fn show_users(cluster: &mut Cluster, name: &str, is_confirmed: bool) -> anyhow::Result<()> {
     let Ok(topic) = cluster.topic(name) else { return Ok(()) };
     let (users, missing) = who::users(cluster, &topic, false);
-    if users.len() > 0 {
+    if !users.is_empty() {
         eprint!("The users of {name}:\n{}", users.to_text());
     }
     // Apache Kafka records no users, and a principal may lack the permission to ask. Neither is worth a question.
@@ -431,7 +431,7 @@ fn show_users(cluster: &mut Cluster, name: &str, is_confirmed: bool) -> anyhow::
             "flowstone: a broker of {name} does not answer, so its users of the topic are not known"
         );
     }
-    if users.len() > 0 || is_partial {
+    if !users.is_empty() || is_partial {
         let yes = is_confirmed || !io::stdin().is_terminal() || !io::stderr().is_terminal();
         Confirm { dry_run: false, yes }
             .ask_after("", "The topic will be deleted with all its records.")?;

@@ -7,9 +7,9 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use flowstone_tls::ServerTls;
 
-use super::http::{Request, Response};
 use crate::client::{Security, server_tls};
 use crate::failure::Failure;
+use crate::http::{Request, Response};
 use crate::{Common, random};
 
 /// The two ways in.

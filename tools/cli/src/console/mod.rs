@@ -6,7 +6,6 @@
 mod access;
 mod filter;
 mod history;
-pub mod http;
 mod pages;
 mod reach;
 mod search;
@@ -25,10 +24,10 @@ use crate::Common;
 use crate::client::Security;
 use crate::commands::mirror;
 use crate::decode::{RegistryOption, RegistrySettings};
+use crate::http::{self, Request, Response};
 use crate::output::done;
 use access::Access;
 use history::History;
-use http::{Request, Response};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -29,7 +29,7 @@ use crate::commands::produce::now_ms;
 use crate::commands::{self, acls};
 use crate::failure::{Failure, check};
 use crate::host::{self, Root};
-use crate::outside::OUTSIDE;
+use crate::node_config::OUTSIDE;
 
 /// How long one answer may take: a sick cluster has many that do not come.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);

@@ -11,8 +11,8 @@ use flowstone_segments::{Keyring, MANIFEST_BYTES_MAX, names};
 
 use crate::Common;
 use crate::client::{Cluster, block_on};
-use crate::commands::format::load;
 use crate::failure::Failure;
+use crate::node_config::load;
 
 /// Where the store is configured.
 #[derive(Args, Debug)]

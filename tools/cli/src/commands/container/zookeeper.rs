@@ -11,8 +11,8 @@ use flowstone_container::zookeeper::{
 };
 
 use crate::client::connect;
-use crate::commands::format::own_host_name;
 use crate::failure::Failure;
+use crate::node_config::own_host_name;
 
 /// The time for a connection, and for each read from it.
 const PATIENCE: Duration = Duration::from_secs(3);

@@ -57,7 +57,7 @@ impl ConfirmRepair {
         let deletions = deletions(cluster)?;
         let deleted_topics = deleted_topics(cluster)?;
         let mut text = String::new();
-        for table in [&deletions, &deleted_topics].into_iter().filter(|table| table.len() > 0) {
+        for table in [&deletions, &deleted_topics].into_iter().filter(|table| !table.is_empty()) {
             let _ = writeln!(text, "{}", table.to_text());
         }
         let consequence = "Retention and compaction will delete records for ever, and deleted topics will be removed when their time is over.";

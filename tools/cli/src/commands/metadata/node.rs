@@ -22,9 +22,10 @@ use rustix::process::{Gid, Uid, getegid, geteuid};
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
 use crate::commands::add_scram;
-use crate::commands::format::{check_metadata_dir, load, own_host_name};
+use crate::commands::format::check_metadata_dir;
 use crate::commands::produce::now_ms;
 use crate::durable::sync_parent;
+use crate::node_config::{load, own_host_name};
 
 /// A node that cannot start while this exists.
 pub struct StoppedNode {

@@ -182,7 +182,7 @@ impl Report<'_> {
                      A topic that was promoted or made read-only since has its former state: run `flowstone mirror status` before the producers start.\n\n";
         }
         let tables = [self.topics(), self.differences(), self.deletions(), self.partitions()];
-        for table in tables.iter().filter(|table| table.len() > 0) {
+        for table in tables.iter().filter(|table| !table.is_empty()) {
             let _ = writeln!(text, "{}", table.to_text());
         }
         text += &plan_text(&plan.changes);

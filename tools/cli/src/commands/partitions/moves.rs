@@ -142,7 +142,7 @@ impl Move {
                 topics.sort_unstable();
                 topics.dedup();
                 let deleted = throttle::remove(cluster, &topics, false)?;
-                if deleted.len() > 0 {
+                if !deleted.is_empty() {
                     eprint!("These keys of the throttle were deleted:\n{}", deleted.to_text());
                 }
             }

@@ -261,7 +261,7 @@ impl Plan {
             return Ok(print_json(&more)?);
         }
         let changes = self.elections.as_ref().unwrap_or(&changes);
-        if dry_run && changes.len() > 0 {
+        if dry_run && !changes.is_empty() {
             say(changes.to_text())?;
         }
         self.brokers(false).print(false)?;

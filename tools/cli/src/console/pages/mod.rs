@@ -21,12 +21,12 @@ use maud::{DOCTYPE, Markup, html};
 
 use super::Site;
 use super::history::History;
-use super::http::{Request, Response};
 use crate::client::{Cluster, Topic};
 use crate::commands::mirror;
 use crate::commands::produce::now_ms;
 use crate::decode::{Decoder, RegistrySettings};
 use crate::failure::{Failure, check};
+use crate::http::{Request, Response};
 use crate::output::{inert, time_text};
 
 /// The overview loads itself again after so many seconds.

@@ -42,6 +42,7 @@ impl Cpu {
     }
 
     /// What came on top of `before`.
+    #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         let threads = self.threads.iter().map(|(name, now)| {
             (name.clone(), (now - before.threads.get(name).unwrap_or(&0.0)).max(0.0))

@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     fn report() -> Report {
-        let mut outcome = Outcome::new();
+        let mut outcome = Outcome::default();
         for micros in 1..=10_000 {
             outcome.latency.record(micros).unwrap();
         }
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn outcomes_add_up() {
-        let mut sum = Outcome::new();
+        let mut sum = Outcome::default();
         sum.add(&report().outcome);
         sum.add(&report().outcome);
         assert_eq!((sum.requests, sum.latency.len()), (20_000, 20_000));

@@ -35,6 +35,7 @@ pub struct Controllers {
 /// Declares calls that block, and that fail with a [`Failure`].
 macro_rules! blocking {
     ($( fn $name:ident $(<$request:ident>)? ($($argument:ident: $type:ty),*) -> $output:ty; )+) => { $(
+        #[doc = concat!("Blocks on [`flowstone_client::Cluster::", stringify!($name), "`].")]
         pub fn $name $(<$request: Request>)? (&mut self, $($argument: $type),*) -> Result<$output, Failure> {
             Ok(block_on(self.0.$name($($argument),*))?)
         }

@@ -90,7 +90,8 @@ impl Sockets {
         address: &str,
     ) -> Result<flowstone_client::Connection<S>, Error> {
         let id = self.role.client_id();
-        let software = flowstone_client::Software { name: id, version: crate::VERSION };
+        let software =
+            flowstone_client::Software { name: id, version: flowstone_runtime::version::current() };
         let connection = flowstone_client::Connection::new(socket, address, id, software).await?;
         let Some(account) = self.security.account() else { return Ok(connection) };
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

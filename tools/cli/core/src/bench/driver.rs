@@ -86,9 +86,8 @@ pub struct Outcome {
     pub last: Duration,
 }
 
-impl Outcome {
-    /// Nothing yet.
-    pub fn new() -> Self {
+impl Default for Outcome {
+    fn default() -> Self {
         let latency = Histogram::new(3).expect("three digits are allowed");
         Self {
             latency,
@@ -101,7 +100,9 @@ impl Outcome {
             last: Duration::ZERO,
         }
     }
+}
 
+impl Outcome {
     /// Takes in another thread's.
     pub fn add(&mut self, other: &Self) {
         self.latency.add(&other.latency).expect("a histogram without a bound takes all");
@@ -143,10 +144,10 @@ impl Outcome {
 }
 
 /// A connection with what is under way on it.
-pub struct Lane<L> {
+pub struct Lane {
     wire: Wire,
     address: String,
-    load: L,
+    load: Box<dyn Load + Send>,
     correlation: i32,
     /// Correlation id and intended send time of each request, in the order of the answers.
     waiting: VecDeque<(i32, Duration)>,
@@ -165,9 +166,9 @@ const SLICES_MAX: usize = 63;
 /// Longest sleep, so that the end is not missed.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 
-impl<L: Load> Lane<L> {
+impl Lane {
     /// A lane over a connection that was negotiated.
-    pub fn new(wire: Wire, address: String, load: L) -> io::Result<Self> {
+    pub fn new(wire: Wire, address: String, load: Box<dyn Load + Send>) -> io::Result<Self> {
         wire.stream.set_nonblocking(true)?;
         Ok(Self {
             wire,
@@ -320,13 +321,13 @@ impl<L: Load> Lane<L> {
 }
 
 /// Drives the lanes to the end of the run. Fails where a connection does.
-pub fn drive<L: Load>(
-    mut lanes: Vec<Lane<L>>,
+pub fn drive(
+    mut lanes: Vec<Lane>,
     mut pace: Pace,
     run: &Run,
     progress: &Progress,
 ) -> Result<Outcome, Failure> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Outcome::default();
     let mut turn = 0;
     loop {
         let now = run.start.elapsed();
@@ -356,13 +357,7 @@ pub fn drive<L: Load>(
 }
 
 /// Queues every request that is due and has room: each on the next lane that has.
-fn send_due<L: Load>(
-    lanes: &mut [Lane<L>],
-    pace: &mut Pace,
-    run: &Run,
-    now: Duration,
-    turn: &mut usize,
-) {
+fn send_due(lanes: &mut [Lane], pace: &mut Pace, run: &Run, now: Duration, turn: &mut usize) {
     while let Some(intended) = pace.due(now) {
         let count = lanes.len();
         let room =
@@ -383,8 +378,8 @@ fn sleep_time(has_room: bool, pace: &Pace, run: &Run) -> Duration {
     pace.next().saturating_sub(now).min(run.until.saturating_sub(now)).min(SLEEP_MAX)
 }
 
-fn wait<L: Load>(
-    lanes: &mut [Lane<L>],
+fn wait(
+    lanes: &mut [Lane],
     sleep: Duration,
     run: &Run,
     outcome: &mut Outcome,

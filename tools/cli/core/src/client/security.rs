@@ -20,7 +20,7 @@ use flowstone_tls::{ClientTls, ServerTls, Settings, cas_of_host, jaas};
 use flowstone_types::Timestamp;
 
 use crate::failure::Failure;
-use crate::outside::OUTSIDE;
+use crate::node_config::OUTSIDE;
 
 /// How connections are secured. Clones are the same.
 #[derive(Clone, Default)]
@@ -65,6 +65,7 @@ impl Security {
     }
 
     /// What [`Self::read_for_users`] has read, with this login.
+    #[must_use]
     pub fn as_user(&self, user: &str, password: &str) -> Self {
         let Some(Credentials::Password(nobody)) = self.account() else {
             panic!("it is not for users")
@@ -268,7 +269,8 @@ mod tests {
     #[test]
     fn the_files_of_kafkas_tools_are_taken() {
         assert!(read("plain", "client.id=me\nacks=all\n").unwrap().tls().is_none());
-        let store = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tls/tests/golden/stores/trust-jks");
+        let store =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tls/tests/golden/stores/trust-jks");
         let text = format!(
             "security.protocol=ssl \r\nssl.truststore.location={store}\r\nssl.truststore.password=trust-secret\r\n"
         );

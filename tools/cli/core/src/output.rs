@@ -45,6 +45,11 @@ impl Table {
         self.rows.len()
     }
 
+    /// Whether the table has no row.
+    pub const fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
     /// The names of the columns, and the rows.
     pub fn cells(&self) -> (&[&str], &[Vec<Value>]) {
         (self.columns, &self.rows)

@@ -48,6 +48,7 @@ impl Login {
         [USER_INFO, TOKEN].into_iter().chain(SOURCES.map(|(key, _)| key)).chain(paired)
     }
 
+    /// The login that these client properties describe.
     pub fn new(settings: &BTreeMap<String, String>) -> Result<Self, String> {
         for (key, supported) in SOURCES {
             let Some(value) = settings.get(key) else { continue };

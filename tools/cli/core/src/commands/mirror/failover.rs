@@ -133,7 +133,7 @@ impl Promote {
                 table.print(common.json)?;
             }
             result?;
-            ensure!(table.len() > 0, "no topic is promoted");
+            ensure!(!table.is_empty(), "no topic is promoted");
             ensure!(
                 is_complete || self.force || self.keep_source_writable,
                 "the topics are promoted, but the source may have records that they lack. Stop its producers. `flowstone mirror return` saves these records"

@@ -261,13 +261,13 @@ mod tests {
     #[test]
     fn kafkas_records_of_streams_groups_and_transactions_are_decoded() {
         let groups =
-            include_str!("../../../../node/rules/coordinators/tests/golden/kafka-4.3.1.txt");
+            include_str!("../../../../../node/rules/coordinators/tests/golden/kafka-4.3.1.txt");
         let lines = groups.lines().filter(|line| line.starts_with("streams-"));
         let all: Vec<_> = lines.map(|line| decoded("__consumer_offsets-0", line)).collect();
         assert!(all.iter().all(|it| it["type"].as_str().unwrap().starts_with("StreamsGroup")));
         assert_eq!(all[1]["value"]["subtopologies"][0]["source_topics"], json!(["t"]));
         let states =
-            include_str!("../../../../node/rules/transactions/tests/golden/kafka-4.3.1.txt");
+            include_str!("../../../../../node/rules/transactions/tests/golden/kafka-4.3.1.txt");
         let first = decoded("__transaction_state-0", states.lines().next().unwrap());
         assert_eq!(first["key"]["transactional_id"], "tx");
     }

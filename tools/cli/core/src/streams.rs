@@ -4,15 +4,17 @@
 
 use std::io::{self, ErrorKind, Write};
 
-/// Replaces the standard macro in this crate. That one panics if the write fails.
+/// Replaces the standard macro in the command. That one panics if the write fails.
+#[macro_export]
 macro_rules! eprint {
     ($($argument:tt)*) => { $crate::streams::tell(format_args!($($argument)*)) };
 }
 
-/// Replaces the standard macro in this crate. That one panics if the write fails.
+/// Replaces the standard macro in the command. That one panics if the write fails.
+#[macro_export]
 macro_rules! eprintln {
-    () => { eprint!("\n") };
-    ($($argument:tt)*) => { eprint!("{}\n", format_args!($($argument)*)) };
+    () => { $crate::eprint!("\n") };
+    ($($argument:tt)*) => { $crate::eprint!("{}\n", format_args!($($argument)*)) };
 }
 
 /// Writes to standard error. There is no other place to report its failure.

@@ -12,7 +12,7 @@ use flowstone_mirror::{join_all, metrics, race};
 use flowstone_runtime::block_on;
 
 use super::{File, Flow, Loaded, log};
-use crate::console::http::{Request, Response, exchange};
+use crate::http::{Request, Response, exchange};
 
 /// How often signals are looked at, and how many of these times pass between two updates of the metrics.
 const TICK: Duration = Duration::from_millis(200);

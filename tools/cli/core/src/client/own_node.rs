@@ -12,9 +12,9 @@ use flowstone_security_settings::login::accounts::Accounts;
 use flowstone_security_settings::tls::stored::{Caller, load_for_start};
 
 use super::{Security, address, block_on};
-use crate::commands::format::advertised_host;
 use crate::failure::Failure;
-use crate::outside::OUTSIDE;
+use crate::node_config::OUTSIDE;
+use crate::node_config::advertised_host;
 
 /// The configuration file of the packages.
 pub const PACKAGED_FILE: &str = "/etc/flowstone/server.properties";

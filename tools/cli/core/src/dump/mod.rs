@@ -57,6 +57,7 @@ impl<'a> Report<'a> {
     }
 
     /// The same report, which also reads the segments of this store.
+    #[must_use]
     pub const fn with_store(mut self, store: Option<&'a (ObjectStore, Keyring)>) -> Self {
         self.store = store;
         self

@@ -389,7 +389,7 @@ impl Verify {
             }
             stopped += block_on(note_uncompared(flow, &compared))?;
         }
-        if table.len() == 0 || !missing.is_empty() {
+        if table.is_empty() || !missing.is_empty() {
             let names = missing.first().map(|name| format!(" named {name}")).unwrap_or_default();
             bail!(Failure::Usage(format!("no flow with mode = exact has a mirror topic{names}")));
         }

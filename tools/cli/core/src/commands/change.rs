@@ -27,7 +27,7 @@ pub struct Confirm {
 impl Confirm {
     /// Whether the change is to be made. Without `--yes`, shows the rows and the consequence, and asks.
     pub fn ask(self, rows: &Table, consequence: &str) -> anyhow::Result<bool> {
-        Ok(rows.len() > 0 && self.ask_after(&rows.to_text(), consequence)?)
+        Ok(!rows.is_empty() && self.ask_after(&rows.to_text(), consequence)?)
     }
 
     /// The same for a plan. It asks only if a row needs consent, and shows such a plan also with `--yes`.
@@ -113,7 +113,7 @@ pub fn report(
     if common.json {
         return Ok(print_json(&json!({ "dry_run": dry_run, "changes": rows.to_json() }))?);
     }
-    if rows.len() > 0 {
+    if !rows.is_empty() {
         rows.print(false)?;
     }
     let would = if dry_run { "that would be " } else { "" };
