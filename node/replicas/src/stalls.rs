@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 /// The partitions to check, and what was done.
 #[derive(Default)]
 pub struct Stalls {
-    /// The partitions that have waited for a follower since the last check. Each is here once.
+    /// The partitions that have waited for a follower since the last check. One that has left the shard and returned may be here twice.
     listed: RefCell<Vec<PartitionId>>,
     has_listed: Notify,
     /// While no controller answers: how many of the shard's leaders send their clients away.

@@ -14,7 +14,8 @@
 //! - A file's writes overlap only as `journal/append.rs` allows.
 //! - A replay never undoes a truncation or a deletion: see `journal/marks.rs`.
 //! - Once segments are removed, no file keeps a copy of their records for long: see `journal/erase.rs`.
-//! - Frames overwrite blocks that were written and flushed before, so a synchronous write changes no metadata.
+//! - Frames overwrite blocks that were written and flushed before, so a synchronous write changes no metadata. Only marks
+//!   can make a full file longer: see `journal/marks.rs`.
 //!
 //! The journal is optional. While it has no room (a file is being prepared, the disk is full, all files wait for
 //! their segments), groups go to their segments directly.

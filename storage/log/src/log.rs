@@ -1,8 +1,8 @@
 //! One log as a whole: where a batch goes, when a segment ends, what may be forgotten.
 //!
 //! Pure: the shell keeps the bytes and the files, and does what is returned here. Invariants: base
-//! offsets grow from segment to segment; `log_start <= log_end`; a segment is only given up when
-//! all of it is below what the caller says is durable.
+//! offsets grow from segment to segment; `log_start <= log_end`, unless an emptied log starts inside
+//! its next batch; a segment is only given up when all of it is below what the caller says is durable.
 
 mod compacted;
 mod copied;
