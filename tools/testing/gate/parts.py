@@ -32,7 +32,7 @@ FUNCTIONS_OF_A_JOB = 25
 PYTHON_TOOLS = ("benches/compare", "tools/testing/gate", "tools/testing/simulator")
 GATE_MARKS = "not (jvm or timing or whole)"
 FIXED_INPUTS = {"FLOWSTONE_SEED": "1", "PROPTEST_RNG_SEED": "1"}
-# The scenarios of flowstone-simulator, each with the number of seeds that the gate plays unoptimised. One seed of mirror or sessions takes 15 s there.
+# The scenarios of flowstone-simulator, each with the number of seeds that the gate plays.
 # The Rust tests of the simulator play the first seeds of storage, follower, broker and cluster, and a short seed of mirror in each mode.
 # They also play one seed each of recover and restore, and the histories in which swarm has found a fault.
 GATE_SEEDS = {
@@ -169,7 +169,7 @@ def compile_and_lint(run: Run) -> None:
 
 
 def gate(run: Run) -> None:
-    """One unoptimised build, fixed inputs, no JVM, and no upper limit on real time."""
+    """One lightly optimised build, fixed inputs, no JVM, and no upper limit on real time."""
     run.step(setup("kcat", "lint", "python"))
     python = Job("Python's format, lints and types", [BUILD / "clients" / "lint" / "bin" / "python", CLIENTS / "lint.py"])
     run.steps("The format, no upper limits on real time, and Python's lints and types", [FORMAT, TIME_LIMITS, python], CPUS)
