@@ -78,7 +78,8 @@ impl ClusterFacts {
         self.slow.extend(symptoms.slow.into_iter().map(|it| (broker, it)));
         for replicas in symptoms.broken {
             let reason = printable(&replicas.reason);
-            let partitions = replicas.partitions.iter().map(|it| ((*it, broker), reason.clone()));
+            let holder = if replicas.follower < 0 { broker } else { replicas.follower };
+            let partitions = replicas.partitions.iter().map(|it| ((*it, holder), reason.clone()));
             self.broken.entry(replicas.topic).or_default().extend(partitions);
         }
         if !symptoms.metadata_problem.is_empty() {

@@ -9,7 +9,7 @@ use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::now;
 use flowstone_shard::shard::Shard;
 use flowstone_store::{DiskProblem, LogDir, LogState};
-use flowstone_types::{PartitionId, Uuid};
+use flowstone_types::{NodeId, PartitionId, Uuid};
 use flowstone_wire::symptoms::{BrokenReplicas, Symptoms};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -34,13 +34,18 @@ pub async fn check(broker: &Rc<Broker>, symptoms: &mut Symptoms) -> BTreeSet<Uui
         None => metadata_problem(broker).await.unwrap_or_default(),
     };
     let ids = dirs.keys().copied().collect();
-    let of_shard = move |broker: Rc<Broker>| ready(broken_replicas(&broker, &dirs));
-    let mut groups: BTreeMap<(Uuid, String), Vec<i32>> = BTreeMap::new();
-    for (id, reason) in broker.survey(of_shard).await.into_iter().flatten() {
-        groups.entry((id.topic, reason)).or_default().push(id.index);
+    let of_shard = move |broker: Rc<Broker>| {
+        let own = broken_replicas(&broker, &dirs).into_iter();
+        let mut all = silent_followers(&broker);
+        all.extend(own.map(|(id, reason)| (id, NodeId::NONE, reason)));
+        ready(all)
+    };
+    let mut groups: BTreeMap<(Uuid, NodeId, String), Vec<i32>> = BTreeMap::new();
+    for (id, follower, reason) in broker.survey(of_shard).await.into_iter().flatten() {
+        groups.entry((id.topic, follower, reason)).or_default().push(id.index);
     }
     let image = broker.view.image();
-    for ((topic, reason), partitions) in groups {
+    for ((topic, follower, reason), partitions) in groups {
         let Some(topic) = image.topics.with_id(topic).map(|it| it.name.to_string()) else {
             continue;
         };
@@ -48,6 +53,7 @@ pub async fn check(broker: &Rc<Broker>, symptoms: &mut Symptoms) -> BTreeSet<Uui
             topic,
             partitions,
             reason,
+            follower: follower.0,
             ..BrokenReplicas::default()
         });
     }
@@ -110,6 +116,19 @@ pub(super) fn has_old_metadata(broker: &Broker) -> bool {
     let limit = Duration::from_millis(session_ms).max(METADATA_AGE_MAX);
     let stale_since = broker.membership().stale_since.get();
     stale_since.is_some_and(|since| now().since(since).min(stale_for(broker)) >= limit)
+}
+
+/// The in-sync followers for which this shard's leaders wait in vain. If only the link between two brokers is cut, nobody else
+/// knows of that.
+fn silent_followers(shard: &Shard) -> Vec<(PartitionId, NodeId, String)> {
+    let reason = format!("it does not answer the leader, broker {}", shard.node.id);
+    let mut silent = Vec::new();
+    shard.replicas.for_each(|partition| {
+        for follower in partition.replica().awaited_silent_followers() {
+            silent.push((partition.id, follower, reason.clone()));
+        }
+    });
+    silent
 }
 
 fn broken_replicas(shard: &Shard, dirs: &BrokenDirs) -> Vec<(PartitionId, String)> {

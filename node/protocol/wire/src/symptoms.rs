@@ -93,6 +93,8 @@ schema! {
         partitions: Vec<i32>,
         /// The reason, such as `its disk is full`.
         reason: String,
+        /// The broker with the replicas, if their leader reports them. -1 if they are this broker's own.
+        follower: i32 [tag(0)] = -1,
     }
 
     /// The latest trouble of one kind with one subject.

@@ -38,6 +38,13 @@ impl<A, W> Replica<A, W> {
         leader.in_sync().any(|it| self.awaits(it) && !leader.has_heard(it, now, timing.limit / 2))
     }
 
+    /// The in-sync followers that are silent while something waits for them. One that the floor keeps in the ISR stops the
+    /// partition until it is fenced, or for `replica.lag.time.max.ms`.
+    pub fn awaited_silent_followers(&self) -> impl Iterator<Item = NodeId> {
+        let in_sync = self.leader_or_refused().into_iter().flat_map(Leader::in_sync);
+        in_sync.filter(|it| it.is_silent && self.awaits(it)).map(|it| it.node)
+    }
+
     /// Stops waiting for the followers whose brokers are silent. Returns those that it proposes to remove from the ISR.
     pub fn remove_silent(
         &mut self,
@@ -52,8 +59,7 @@ impl<A, W> Replica<A, W> {
         }
         self.raise_high_watermark(effects); // One of them may have been about to join.
         let Role::Leader(leader) = &self.role else { return Vec::new() };
-        let leaving = leader.in_sync().filter(|it| it.is_silent && self.awaits(it));
-        let leaving: Vec<NodeId> = leaving.map(|it| it.node).collect();
+        let leaving: Vec<NodeId> = self.awaited_silent_followers().collect();
         // Two followers that stop together may be found silent one check apart.
         let keeps_up = |it: &Progress| {
             leader.is_done(it, self.log.end) || it.makes_progress(now, timing.limit / 2)

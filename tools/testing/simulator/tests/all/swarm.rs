@@ -371,6 +371,10 @@ histories! {
         "one-controller short-timeouts min-isr-1 plain acks-all; +0 pause follower plain 1400; +3000 pause follower plain 1400; +3500 kill last-follower plain 14000; +0 kill leader plain 14000",
     the_witness_keeps_a_room_with_replicas:
         "two-rooms short-timeouts plain acks-1; +0 cut-rooms leader plain 30000; +5000 pause controller plain 2800",
+    a_leader_that_waits_for_the_other_room_is_reported:
+        "two-rooms plain acks-all groups monitoring; +2000 kill leader plain 4462; +339 cut-rooms voter plain 24799; +879 delay-metadata controller plain 5200",
+    a_leader_that_waits_for_the_other_room_after_three_kills_is_reported:
+        "two-rooms rare-checkpoints two-shards slow-network plain acks-all pipelining groups monitoring; +14101 kill follower plain 3939; +1316 kill leader plain 4462; +4951 kill leader plain 4462; +339 cut-rooms voter plain 24799; +879 delay-metadata controller plain 5200",
     a_hanging_disk_of_the_only_voter_is_reported:
         "one-node short-timeouts plain acks-all monitoring; +0 stall-disk leader plain 14000",
     a_follower_does_not_wait_for_an_old_attempt_to_connect:
