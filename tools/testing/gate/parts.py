@@ -354,10 +354,10 @@ class Part:
 
 # The parts of `make test-all`, in their order.
 ALL = {
-    "gate": Part(gate, 30),
+    "gate": Part(gate, 20),
     "audit": Part(audit, 1),
     "docs": Part(docs, 6),
-    "demo": Part(release_demo, 11),
+    "demo": Part(release_demo, 7),
     "seeds": Part(seeds, 20 + SEED_MINUTES),
     "mutants": Part(mutants, 25),
     "instructions": Part(instructions, 8),

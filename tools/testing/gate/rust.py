@@ -16,7 +16,7 @@ TEST_SECONDS_MAX = 600
 # The test binaries of the last build, each with its crate's directory.
 BINARIES = BUILD / "test-binaries.json"
 
-BUILD_JOB = Job("Compile and lint (12 minutes the first time on two cores)", [sys.executable, __file__], prepares=True)
+BUILD_JOB = Job("Compile and lint (15 minutes the first time on two cores)", [sys.executable, __file__], prepares=True)
 
 
 def declared_version() -> str:
