@@ -1,7 +1,7 @@
 //! The shard of a partition, as a function of its id.
 //!
-//! Brokers that use equally many shards group their partitions alike. So the fetch of a follower's shard concerns one shard of
-//! the leader.
+//! Nodes with equally many shards group their partitions alike, also if some of them keep a shard for their controller. So the fetch
+//! of a follower's shard concerns one shard of the leader.
 
 use core::ops::Range;
 use flowstone_types::PartitionId;
@@ -18,16 +18,29 @@ pub struct Shards {
 }
 
 /// The one of `shards` that opens a partition's log when the broker starts.
+///
+/// Each shard of the node has a slot, also one below `shards`. The partitions of such a slot take turns on `shards`.
 #[inline]
 pub fn home_of(id: PartitionId, shards: &Range<usize>) -> usize {
-    shards.start + slot_of(id, shards.len())
+    let slot = slot_of(id, shards.end);
+    if slot >= shards.start {
+        return slot;
+    }
+    let round = position_of(id) / shards.end as u64;
+    shards.start + (round % shards.len() as u64) as usize
 }
 
-/// The partitions of a topic follow each other round all slots. Each topic starts in another slot.
+/// The partitions of a topic follow each other round all slots.
 #[inline]
 fn slot_of(id: PartitionId, count: usize) -> usize {
+    (position_of(id) % count as u64) as usize
+}
+
+/// Each topic starts at another position.
+#[inline]
+fn position_of(id: PartitionId) -> u64 {
     let folded = (id.topic.0 ^ (id.topic.0 >> 64)) as u64;
-    (folded.wrapping_add(id.index as u64) % count as u64) as usize
+    folded.wrapping_add(id.index as u64)
 }
 
 impl Shards {

@@ -107,6 +107,20 @@ fn a_topics_partitions_begin_evenly_spread() {
 }
 
 #[test]
+fn a_shard_for_the_controller_moves_only_its_own_partitions_and_spreads_them() {
+    let mut counts = [0; 32];
+    for index in 0..31 * 32 {
+        let on_broker = home_of(id(index), &(0..32));
+        let on_combined_node = home_of(id(index), &(1..32));
+        assert!(on_broker == 0 || on_combined_node == on_broker, "partition {index}");
+        counts[on_combined_node] += 1;
+    }
+    assert_eq!(counts[0], 0);
+    assert_eq!(counts[1..], [32; 31]);
+    assert!((0..4).all(|index| home_of(id(index), &(1..2)) == 1));
+}
+
+#[test]
 fn the_shards_in_use_follow_the_load() {
     let mut broker = Broker::with_cpus(16);
     for (seconds, rate, used) in [(3, 30, 1), (1, 400, 2), (1, 5000, 16), (29, 30, 16), (2, 30, 1)]
