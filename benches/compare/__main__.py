@@ -204,7 +204,7 @@ def rows_of(options):
 
 def check_space(options):
     needs = {} if options.cluster else dict.fromkeys(options.drives or [places.BENCH], KEYED_DISK_BYTES_MIN)
-    if any("keyed" not in name and not name.startswith(("drive-", "registry-")) for name in options.rows):
+    if any("keyed" not in name and not name.startswith(("drive-", "machine-", "registry-")) for name in options.rows):
         needs[places.BENCH] = DISK_BYTES_MIN
     for folder, needed in needs.items():
         if shutil.disk_usage(folder).free < needed:

@@ -75,6 +75,7 @@ SIDES = {
     side.name: side
     for side in [
         Side("flowstone", "Flowstone", FLOWSTONE, FLUSHED),
+        Side("flowstone-written", "Flowstone, written", FLOWSTONE, CACHED, {"flowstone.durability": "written"}),
         Side("kafka", "Kafka 4.4", KAFKA, CACHED),
         Side("kafka-tuned", "Kafka 4.4, tuned", KAFKA_TUNED, CACHED),
         Side("kafka-flush", "Kafka 4.4, flush.messages=1", KAFKA, FLUSHED, {"flush.messages": "1"}),

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import signal
 import subprocess
 import threading
 import time
@@ -27,10 +28,13 @@ class Refused(ClientFailed):
 
 
 def words_of(options):
-    """{'in_flight': 2, 'spin': True} as --in-flight 2 --spin."""
+    """{'in_flight': 2, 'spin': True} as --in-flight 2 --spin. A list repeats its flag."""
     words = []
     for key, value in options.items():
         flag = "--" + key.replace("_", "-")
+        if isinstance(value, list):
+            words += [word for one in value for word in (flag, str(one))]
+            continue
         words += [] if value is False else [flag] if value is True else [flag, str(value)]
     return words
 
@@ -72,6 +76,10 @@ class Client:
         if counts["errors"]:
             raise Refused(f"{counts['errors']} requests were refused, the first with error code {counts['first_error']}")
         return counts
+
+    def pause(self):
+        """Sends nothing more. The process stays, and so does its CPU time in /proc."""
+        self.process.send_signal(signal.SIGSTOP)
 
     def close(self):
         if self.process.poll() is None:

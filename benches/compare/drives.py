@@ -15,7 +15,7 @@ import measure
 import replicated
 import starts
 import steady
-from clients import MEGABYTES, VALUE_BYTES, Blast, ClientFailed, blast, fill
+from clients import MEGABYTES, VALUE_BYTES, Blast, ClientFailed, blast, fill, words_of
 from confluent_kafka.admin import NewTopic  # type: ignore[import-not-found]
 from harness.cluster import Cluster
 from harness.until import until
@@ -48,20 +48,56 @@ def make_mounts_private() -> None:
         os.execvpe("unshare", ["unshare", "--mount", sys.executable, *sys.argv], os.environ | {IS_PRIVATE: "1"})
 
 
+@dataclass(frozen=True)
+class Quota:
+    """The limits of a cloud volume."""
+
+    mb_s: int
+    requests_s: int
+    latency_ms: float
+
+
+# A volume with 125 MB/s, 3,000 requests a second and 1 ms, slowed fivefold so that the CPUs do not matter.
+VOLUME = Quota(25, 600, 5)
+
+
+@dataclass(frozen=True)
+class Drive:
+    server: subprocess.Popen[str]
+
+    def stall(self, seconds: float) -> None:
+        assert self.server.stdin is not None
+        self.server.stdin.write(f"{round(seconds * 1000)}\n")
+        self.server.stdin.flush()
+
+
 @contextlib.contextmanager
-def mounted(folder: Path, latency_ms: float) -> Iterator[None]:
-    """A fresh XFS at this folder. Its server has a session of its own, so that it unmounts after ctrl-C too."""
-    command = [str(FAULTS), "latency-drive", str(folder), "--latency", str(round(latency_ms * 1000)), "--gib", str(GIB)]
+def served(kind: str, folder: Path, **options: int) -> Iterator[Drive]:
+    """A fresh file system at this folder. Its server has a session of its own, so that it unmounts after ctrl-C too."""
+    command = [str(FAULTS), kind, str(folder), *words_of(options)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True) as server:
         assert server.stdout is not None
         if not server.stdout.readline():
-            raise OSError(f"no drive with a latency: {server.communicate()[1]}")
+            raise OSError(f"the drive could not be made: {server.communicate()[1]}")
         measure.DRIVE_SERVERS.add(server.pid)
         try:
-            yield
+            yield Drive(server)
         finally:
             server.communicate()
             measure.DRIVE_SERVERS.remove(server.pid)
+
+
+def mounted(folder: Path, latency_ms: float) -> contextlib.AbstractContextManager[Drive]:
+    return served("latency-drive", folder, latency=round(latency_ms * 1000), gib=GIB)
+
+
+def with_quota(folder: Path, quota: Quota) -> contextlib.AbstractContextManager[Drive]:
+    limits = {"bytes_s": quota.mb_s * 1_000_000, "requests_s": quota.requests_s}
+    return served("latency-drive", folder, latency=round(quota.latency_ms * 1000), gib=2 * GIB, **limits)
+
+
+def encrypted(folder: Path) -> contextlib.AbstractContextManager[Drive]:
+    return served("encrypted-drive", folder, gib=4 * GIB)
 
 
 def sample_of(figures: Sample) -> Sample:
@@ -91,10 +127,10 @@ def broker_on_drive(bench: Untyped, side: brokers.Side, latency_ms: float) -> It
 
 
 @contextlib.contextmanager
-def topic_of_one_leader(cluster: Cluster, partitions: int) -> Iterator[str]:
+def topic_of_one_leader(cluster: Cluster, side: brokers.Side, partitions: int) -> Iterator[str]:
     """A new topic with three replicas. Afterwards it is deleted, and its space is free again."""
     name, replicas = f"drive-{next(cluster.changes)}", [node.number for node in cluster.brokers]
-    cluster.admin.create_topics([NewTopic(name, partitions, replica_assignment=[replicas] * partitions)])[name].result()
+    cluster.admin.create_topics([NewTopic(name, partitions, replica_assignment=[replicas] * partitions, config=side.topic)])[name].result()
     until(lambda: cluster.leaders(name) == [LEADER] * partitions)
     cluster.wait_until_whole()
     yield name
@@ -114,18 +150,18 @@ class Requests:
             bench.progress("warming up")
             compilers = Compilers(cluster.pids, 1, bench.compile_seconds_max * len(cluster.brokers))
             while True:
-                self.run(cluster, bench.seconds)
+                self.run(cluster, side, bench.seconds)
                 compilers.look()
                 if not compilers.are_awaited():
                     break
             bench.progress("measuring")
-            figures = self.run(cluster, bench.seconds)
+            figures = self.run(cluster, side, bench.seconds)
             return sample_of(figures | compilers.figures())
 
-    def run(self, cluster: Cluster, seconds: float) -> Sample:
+    def run(self, cluster: Cluster, side: brokers.Side, seconds: float) -> Sample:
         """Leaves out the first second, or the first quarter of the bytes."""
         leader = cluster.nodes[LEADER]
-        with topic_of_one_leader(cluster, 3) as topic:
+        with topic_of_one_leader(cluster, side, 3) as topic:
             blast("touch", leader, topic=topic)
             with contextlib.closing(Blast("produce", leader, topic=topic, in_flight=5, batch_bytes=self.records * (VALUE_BYTES + 20))) as producer:
                 logs = [leader.data / f"{topic}-{partition}" for partition in range(3)]
@@ -156,7 +192,7 @@ class FirstWrites:
         rate, seconds = 5, 4
         with cluster_on_drives(bench, side, self.latency_ms) as cluster:
             for _ in ("warm-up", "measured"):
-                with topic_of_one_leader(cluster, rate * (seconds + 1)) as topic:
+                with topic_of_one_leader(cluster, side, rate * (seconds + 1)) as topic:
                     bench.sleep(2)  # The followers have begun to fetch by then.
                     counts = blast("produce", cluster.nodes[LEADER], topic=topic, rate=rate, seconds=seconds)
         if counts["errors"]:
@@ -174,7 +210,7 @@ class Rolls:
     def __call__(self, bench: Untyped, _row: object, side: brokers.Side) -> Sample:
         partitions, p99_ms, rolled = 100, {}, {}
         with broker_on_drive(bench, side, self.latency_ms) as broker:
-            steady.create(broker, "rolls", partitions, replace(side, topic={"segment.bytes": str(2 << 20)}))
+            steady.create(broker, "rolls", partitions, replace(side, topic=side.topic | {"segment.bytes": str(2 << 20)}))
             with contextlib.closing(Blast("produce", broker, topic="rolls", batches=partitions, in_flight=250, rate=100)) as producer:
                 for phase, seconds in ("warming up", 6), ("before", 8), ("rolling", 12):
                     bench.progress(phase)

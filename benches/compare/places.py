@@ -10,9 +10,9 @@ sys.path.insert(0, str(REPO / "tools" / "testing" / "clients"))
 
 from harness.places import BUILD, CLIENTS, FLOWSTONED, KAFKA_LIBS  # noqa: E402, F401 (told on to the other files here)
 
-BLAST = Path(os.environ.get("BLAST") or BUILD / "dist" / "flowstone-blast")
+BLAST = Path(os.environ.get("BLAST") or BUILD / "dist" / "flowstone-blast").resolve()
 FAULTS = Path(os.environ.get("FAULTS") or BUILD / "seeds" / "flowstone-faults")
-BENCH = BUILD / "bench"
+BENCH = Path(os.environ.get("BENCH_DIR") or BUILD / "bench").resolve()
 DATA = BENCH / "data"
 
 CPUS = sorted(os.sched_getaffinity(0))

@@ -116,7 +116,7 @@ def goals(results, row):
         if ours and theirs:
             factor = ours / theirs if metric.more_is_better else theirs / ours
             yield {
-                "what": f"{metric.title} against {SIDES[goal.against].title}",
+                "what": f"{SIDES[goal.side].title}: {metric.title} against {SIDES[goal.against].title}",
                 "text": f"x {factor:.2f} (at least {goal.at_least:.2g}, aim {goal.aim:.2g})",
                 "factor": factor,
                 "verdict": verdict(factor >= goal.aim, factor >= goal.at_least),
@@ -127,7 +127,7 @@ def goals(results, row):
             word = "at least" if metric.more_is_better else "at most"
             fits = (lambda bound: value >= bound) if metric.more_is_better else (lambda bound: value <= bound)
             yield {
-                "what": metric.title,
+                "what": f"{SIDES[limit.side].title}: {metric.title}",
                 "text": f"{number(value, metric.digits)} ({word} {limit.at_least:g}, aim {limit.aim:g})",
                 "verdict": verdict(fits(limit.aim), fits(limit.at_least)),
             }
@@ -168,8 +168,8 @@ def markdown(results, rows):
     lines = [
         f"Measured on {results.machine['line']}. Median of {told} rounds, in brackets the range.",
         "",
-        "| row | figure | Flowstone, flushed | Kafka 4.4, not flushed | Kafka, `flush.messages=1` | |",
-        "|---|---|---:|---:|---:|---|",
+        "| row | figure | Flowstone, flushed | Flowstone, written | Kafka 4.4, not flushed | Kafka, `flush.messages=1` | |",
+        "|---|---|---:|---:|---:|---:|---|",
     ]
     for row in rows:
         failures = [f"{SIDES[failure['side']].title} failed in a round" for failure in results.failures_of(row)]
@@ -177,12 +177,12 @@ def markdown(results, rows):
             continue
         told = "; ".join([f"{goal['text']}: {goal['verdict']}" for goal in goals(results, row)] + failures)
         for metric in (row.metric, *row.extra):
-            cells = [ranged(results, row, side, metric) for side in ("flowstone", "kafka", "kafka-flush")]
+            cells = [ranged(results, row, side, metric) for side in ("flowstone", "flowstone-written", "kafka", "kafka-flush")]
             for side, name in ("flowstone-epoll", "with epoll"), ("baseline", "baseline"), ("cluster", SIDES["cluster"].title):
                 if results.kept(row, side):
                     cells[0] += f"; {name}: {ranged(results, row, side, metric)}"
             if "flowstone-2" in row.sides:
-                cells[1] = f"two shards: {ranged(results, row, 'flowstone-2', metric)}"
+                cells[2] = f"two shards: {ranged(results, row, 'flowstone-2', metric)}"
             if "flowstone-16" in row.sides:
                 sixteen = f"16 shards: {ranged(results, row, 'flowstone-16', metric)}"
                 cells[0] = f"{cells[0]}; {sixteen}" if "flowstone" in row.sides else sixteen

@@ -9,6 +9,7 @@ import coordinated
 import drives
 import keyed
 import latency
+import machine
 import mirroring
 import omb
 import registry
@@ -19,6 +20,7 @@ import server
 import starts
 import steady
 import tiered
+import volume
 from steady import FanOut, Fetch, Produce, Tool
 
 
@@ -99,6 +101,9 @@ SATURATED = (Metric("saturated_rate", "records/s at saturation", 0, more_is_bett
 
 WAIT = Metric("wait_l", "x L in the median")
 DRIVES_MS = (0.1, 1, 2)
+# Both brokers with both promises.
+PROMISES = ("flowstone", "flowstone-written", "kafka", "kafka-flush")
+STORED = Metric("stored_share", "% of the bandwidth in the segments", 0, more_is_better=True)
 
 ROWS = [
     *(
@@ -229,10 +234,10 @@ ROWS = [
     Row(
         "latency-1k",
         "latency from the intended send time, 1,000 requests/s of one 1 KiB record, 4 connections",
-        ("flowstone", "kafka", "kafka-flush"),
+        PROMISES,
         Metric("p99.9_ms", "p99.9 ms"),
         Produce(4, 250, value_bytes=1024, rate=1000, spin=True),
-        (Goal("kafka", 1, 5),),
+        (Goal("kafka", 1, 5), Goal("kafka", 1, 1 / 0.7, "flowstone-written", "p50_ms")),
         seconds=20,
         is_latency=True,
         agree=0.15,  # Two thousand requests a window, each on a core that slept.
@@ -650,16 +655,55 @@ ROWS += [
         Row(
             f"drive-{records}k-{ms}ms",
             f"L = {ms} ms, 3 replicas: one connection with five requests of {records} KB in flight",
-            ("flowstone", "kafka"),
+            PROMISES,
             WAIT,
             run=drives.Requests(records, ms),
-            goals=(Goal("kafka", *factor, metric=MB_S.key),) if ms == 2 else (),
-            limits=(Limit(WAIT.key, *wait),) if ms == 2 else (),
+            goals=(Goal("kafka", 1.1, 1.5, "flowstone-written", MB_S.key),) if ms == 2 else (),
+            limits=(Limit(WAIT.key, *wait),) if ms == 20 else (),
             extra=(MB_S,),
             rounds_max=2,
         )
-        for records, wait, factor in ((15, (1.6, 1.3), (1.4, 2)), (300, (5, 3), (1.8, 3)))
-        for ms in DRIVES_MS
+        for records, wait in ((15, (1.6, 1.3)), (300, (2, 1.6)))
+        for ms in (*DRIVES_MS, 20)
+    ),
+    *(
+        Row(
+            f"drive-quota-{name}",
+            f"a volume with {drives.VOLUME.mb_s} MB/s and {drives.VOLUME.requests_s} requests/s, one broker, saturated by requests with {title}",
+            PROMISES,
+            STORED,
+            run=load,
+            goals=(Goal("kafka", 0.97, 1, "flowstone-written"),),
+            limits=(Limit(STORED.key, *flushed),),
+            extra=(Metric("acknowledged_share", "% acknowledged", 0, more_is_better=True), Metric("requests_share", "% of the requests", 0), WRITTEN),
+        )
+        for name, title, load, flushed in (
+            ("15k", "15 KB for one of 100 partitions", volume.Saturation(100, 16, 15_300), (40, 47)),
+            ("1k", "1 KB for each of 100 partitions", volume.Saturation(100, 4, 0, batches=100), (40, 43)),
+            ("128k", "128 KB for one of 16 partitions", volume.Saturation(16, 8, 128_000), (80, 90)),
+        )
+    ),
+    Row(
+        "drive-stall",
+        "L = 2 ms, one broker: 20 MB/s through a stall of 3 s in which the segments roll, then SIGKILL",
+        PROMISES,
+        Metric("acknowledged_share", "% acknowledged in the stall", 0, more_is_better=True),
+        run=volume.stall,
+        extra=(Metric("lost", "acknowledged records lost", 0),),
+        limits=(Limit("acknowledged_share", 90, 95, "flowstone-written"), Limit("lost", 0, 0, "flowstone-written")),
+    ),
+    *(
+        Row(
+            f"{prefix}-{name}",
+            f"{title} at saturation{drive}: the whole machine's CPU time until the drive has the records",
+            PROMISES,
+            Metric("box_per_gb", "machine CPU-s/GB"),
+            run=machine.Saturation(has_keys=name == "keys", is_encrypted=bool(drive)),
+            goals=(Goal("kafka", 1.5, 2.5, "flowstone-written"),),
+            extra=(CPU_GB, Metric("kernel_per_gb", "kernel threads CPU-s/GB"), MB_S),
+        )
+        for prefix, drive in (("machine", ""), ("drive-encrypted", ", on an encrypted drive"))
+        for name, title in (("16k", "16 KiB batches"), ("keys", "keyed records"))
     ),
     Row(
         "drive-rolls",
@@ -689,7 +733,7 @@ ROWS += [
         limits=(Limit("read_share", 0.7, 0.9),),
     ),
     *(
-        replace(LATENCY_1K, name=f"drive-latency-{ms}ms", title=f"L = {ms} ms: {LATENCY_1K.title}", drive_ms=ms, goals=(), limits=LATENCY_1K.limits[1:])
+        replace(LATENCY_1K, name=f"drive-latency-{ms}ms", title=f"L = {ms} ms: {LATENCY_1K.title}", drive_ms=ms, goals=LATENCY_1K.goals[1:], limits=LATENCY_1K.limits[1:])
         for ms in DRIVES_MS
     ),
 ]

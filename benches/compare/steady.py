@@ -138,10 +138,17 @@ def run(bench, row, side, broker, topic):
 def create(broker, topic, partitions, side):
     """Creates a topic with the configs of a side; returns the records that are in it then."""
     pairs = [f"{key}={value}" for key, value in side.topic.items()]
-    assert len(pairs) <= 1, "flowstone-blast is given one config at most"
-    blast("create", broker, topic=topic, partitions=partitions, **({"config": pairs[0]} if pairs else {}))
+    blast("create", broker, topic=topic, partitions=partitions, config=pairs)
     # A leader that was elected is not yet one that takes records: one record to each partition shows that all do.
     return blast("touch", broker, topic=topic, connections=4, value_bytes=100)["records"]
+
+
+def end_offsets(broker, topic):
+    """The answer of `flowstone-blast ends`, or None while a partition has no leader."""
+    try:
+        return blast("ends", broker, topic=topic)
+    except ClientFailed:
+        return None
 
 
 def figures(spent):

@@ -17,6 +17,7 @@ mod scenario;
 mod scenarios;
 mod stage;
 
+use std::num::NonZeroU64;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -28,7 +29,7 @@ use clap::{Parser, Subcommand};
 use crate::report::{Outcome, Report, Run};
 use crate::scenario::{SCENARIOS, Scenario};
 use crate::scenarios::cluster;
-use crate::stage::{FileSystem, Kind, LatencyDrive, Options, Size, Stage};
+use crate::stage::{EncryptedDrive, FileSystem, Kind, LatencyDrive, Options, Quota, Size, Stage};
 
 /// Does to a real daemon what machines, disks and networks do, and says whether it kept its promises.
 #[derive(Parser)]
@@ -49,6 +50,8 @@ enum What {
         folder: PathBuf,
     },
     /// Mounts an XFS in memory whose every request takes the same time, and prints where. It lasts until the input ends.
+    ///
+    /// Each line of the input stalls the drive for so many milliseconds.
     LatencyDrive {
         /// Where it is mounted.
         #[arg(value_name = "DIR")]
@@ -57,6 +60,21 @@ enum What {
         #[arg(long, value_name = "MICROSECONDS")]
         latency: u64,
         /// Its size, and so the most memory that it takes.
+        #[arg(long, value_name = "N")]
+        gib: u32,
+        /// A quota of bytes a second. The page cache then holds at most 128 MiB that the drive does not have.
+        #[arg(long, value_name = "N", requires = "requests_s")]
+        bytes_s: Option<NonZeroU64>,
+        /// A quota of requests a second.
+        #[arg(long, value_name = "N", requires = "bytes_s")]
+        requests_s: Option<NonZeroU64>,
+    },
+    /// Mounts an encrypted ext4 that lies on the drive of DIR, and prints where. It lasts until the input ends.
+    EncryptedDrive {
+        /// Where it is mounted.
+        #[arg(value_name = "DIR")]
+        mount: PathBuf,
+        /// Its size.
         #[arg(long, value_name = "N")]
         gib: u32,
     },
@@ -111,8 +129,17 @@ fn main() -> ExitCode {
             Ok(true)
         }
         What::Disk { folder } => serve_disk(&folder).map(|()| true),
-        What::LatencyDrive { mount, latency, gib } => {
-            serve_latency_drive(&mount, Duration::from_micros(latency), gib).map(|()| true)
+        What::LatencyDrive { mount, latency, gib, bytes_s, requests_s } => {
+            let bytes = u64::from(gib) << 30;
+            let latency = Duration::from_micros(latency);
+            let quota =
+                bytes_s.zip(requests_s).map(|(bytes_s, requests_s)| Quota { bytes_s, requests_s });
+            let make = |folder: &Path| LatencyDrive::make(folder, &mount, bytes, latency, quota);
+            serve_drive(&mount, make, stall)
+        }
+        What::EncryptedDrive { mount, gib } => {
+            let make = |folder: &Path| EncryptedDrive::make(folder, &mount, u64::from(gib) << 30);
+            serve_drive(&mount, make, |_, _| Ok(()))
         }
         What::Run { ids, quick, seed, rounds, partitions, flowstoned, work, json } => {
             run(&ids, Size { quick, rounds, partitions }, seed, flowstoned, work, json)
@@ -140,16 +167,25 @@ fn serve_disk(folder: &Path) -> anyhow::Result<()> {
     served
 }
 
-fn serve_latency_drive(mount: &Path, latency: Duration, gib: u32) -> anyhow::Result<()> {
+/// Mounts a drive, which gets a temporary folder, and passes each line of the input to `obey`.
+fn serve_drive<T>(
+    mount: &Path,
+    make: impl FnOnce(&Path) -> anyhow::Result<T>,
+    obey: impl Fn(&T, &str) -> anyhow::Result<()>,
+) -> anyhow::Result<bool> {
     let folder = std::env::temp_dir().join(format!("flowstone-drive-{}", std::process::id()));
-    let served =
-        LatencyDrive::make(&folder, mount, u64::from(gib) << 30, latency).and_then(|_drive| {
-            println!("{}", mount.display());
-            std::io::copy(&mut std::io::stdin(), &mut std::io::sink())?;
-            Ok(())
-        });
+    let served = make(&folder).and_then(|drive| {
+        println!("{}", mount.display());
+        std::io::stdin().lines().try_for_each(|line| obey(&drive, &line?))
+    });
     let _ = std::fs::remove_dir(&folder);
-    served
+    served.map(|()| true)
+}
+
+fn stall(drive: &LatencyDrive, line: &str) -> anyhow::Result<()> {
+    let millis = line.trim().parse().context("a line must have the milliseconds of a stall")?;
+    drive.stall(Duration::from_millis(millis));
+    Ok(())
 }
 
 fn run(

@@ -1,4 +1,4 @@
-//! XFS on a drive in memory whose every request takes the same time, for the benchmarks.
+//! XFS on a drive in memory with a fixed latency, and optionally with a cloud volume's quotas, for the benchmarks.
 //!
 //! The drive is one file, served through FUSE, under a loop device. It serves its requests in parallel and has no cache to flush, as
 //! an NVMe drive with power-loss protection or a cloud volume. Invariant: dropped, it leaves no mount and no device behind.
@@ -8,7 +8,8 @@ use std::fs::{self, File};
 use std::io;
 use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -20,19 +21,65 @@ use fuser::{
 };
 use rustix::fs::{MemfdFlags, memfd_create};
 
+use super::device::{LoopDevice, Mount};
 use super::disk::{INODE, KNOWN_FOR, NAME, attributes};
-use super::filesystem::{run, text, unmount};
+use super::filesystem::run;
 
 /// The requests that the drive serves at once.
 const THREADS: usize = 64;
 /// The requests that the kernel passes on at once.
 const QUEUED_MAX: u16 = 128;
+/// What the page cache may hold for a drive with quotas. With more, a short run would measure the page cache.
+const DIRTY_BYTES_MAX: u64 = 128 << 20;
 
-/// The mounted file system.
+/// The quotas of a cloud volume.
+#[derive(Clone, Copy)]
+pub struct Quota {
+    pub bytes_s: NonZeroU64,
+    pub requests_s: NonZeroU64,
+}
+
+impl Quota {
+    /// How long a request uses the drive.
+    fn cost(self, bytes: usize) -> Duration {
+        let of_bytes = bytes as f64 / self.bytes_s.get() as f64;
+        Duration::from_secs_f64(of_bytes.max(1.0 / self.requests_s.get() as f64))
+    }
+}
+
+/// Decides when each request ends.
+struct Queue {
+    latency: Duration,
+    quota: Option<Quota>,
+    /// When the earlier requests and stalls are over.
+    free_at: Instant,
+}
+
+impl Queue {
+    fn occupy(&mut self, now: Instant, time: Duration) {
+        self.free_at = self.free_at.max(now) + time;
+    }
+
+    fn end_of_request(&mut self, now: Instant, bytes: usize) -> Instant {
+        self.occupy(now, self.quota.map_or(Duration::ZERO, |quota| quota.cost(bytes)));
+        self.free_at.max(now + self.latency)
+    }
+}
+
+/// The mounted file system. Its parts are dropped in this order.
 pub struct LatencyDrive {
-    session: Option<BackgroundSession>,
-    device: Option<String>,
-    mount: Option<PathBuf>,
+    _mount: Mount,
+    _device: LoopDevice,
+    _session: Session,
+    queue: Arc<Mutex<Queue>>,
+}
+
+struct Session(Option<BackgroundSession>);
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        let _ = self.0.take().map(BackgroundSession::umount_and_join);
+    }
 }
 
 impl LatencyDrive {
@@ -42,64 +89,51 @@ impl LatencyDrive {
         mount: &Path,
         bytes: u64,
         latency: Duration,
+        quota: Option<Quota>,
     ) -> anyhow::Result<Self> {
         fs::create_dir_all(folder)?;
-        fs::create_dir_all(mount)?;
         let medium = File::from(memfd_create(NAME, MemfdFlags::CLOEXEC)?);
         medium.set_len(bytes)?;
         // The threads inherit this. By default, each sleep may take 50 microseconds more.
         rustix::thread::set_current_timer_slack(NonZeroU64::new(1))?;
         let mut config = Config::default();
         config.n_threads = Some(THREADS);
-        let session = fuser::spawn_mount(Served { medium, bytes, latency }, folder, &config);
-        let mut drive = Self {
-            session: Some(session.context("cannot mount by FUSE")?),
-            device: None,
-            mount: None,
-        };
-        let options =
-            ["--find", "--show", "--direct-io=on", "--sector-size=4096", &text(&folder.join(NAME))];
-        let device = drive.device.insert(run("losetup", &options)?.trim().to_owned());
-        set_write_cache(device, "write through")?;
-        run("mkfs.xfs", &["-q", "-f", "-K", device])?;
-        run("mount", &["-o", "noatime,lazytime", device, &text(mount)])?;
-        drive.mount = Some(mount.to_owned());
-        Ok(drive)
-    }
-}
-
-impl Drop for LatencyDrive {
-    fn drop(&mut self) {
-        if let Some(mount) = self.mount.as_ref().filter(|mount| unmount(mount).is_err()) {
-            let _ = run("umount", &["--lazy", &text(mount)]);
+        // The quotas begin after mkfs, which would take seconds under them.
+        let queue = Arc::new(Mutex::new(Queue { latency, quota: None, free_at: Instant::now() }));
+        let served = Served { medium, bytes, queue: queue.clone() };
+        let session = fuser::spawn_mount(served, folder, &config);
+        let session = Session(Some(session.context("cannot mount by FUSE")?));
+        let mut device = LoopDevice::attach(&folder.join(NAME))?;
+        device.remove_write_cache()?;
+        if quota.is_some() {
+            device.limit_dirty_bytes(DIRTY_BYTES_MAX)?;
         }
-        if let Some(device) = &self.device {
-            // The setting would outlive this attachment.
-            let _ = set_write_cache(device, "write back");
-            let _ = run("losetup", &["--detach", device]);
-        }
-        let _ = self.session.take().map(BackgroundSession::umount_and_join);
+        run("mkfs.xfs", &["-q", "-f", "-K", device.path()])?;
+        let mount = Mount::new(device.path(), mount, "noatime,lazytime")?;
+        queue.lock().expect("no thread panics").quota = quota;
+        Ok(Self { _mount: mount, _device: device, _session: session, queue })
     }
-}
 
-fn set_write_cache(device: &str, mode: &str) -> anyhow::Result<()> {
-    let path = format!("/sys/block/{}/queue/write_cache", device.trim_start_matches("/dev/"));
-    fs::write(&path, mode).with_context(|| format!("cannot write {path}"))
+    /// Requests that arrive from now on end only after this time.
+    pub fn stall(&self, time: Duration) {
+        self.queue.lock().expect("no thread panics").occupy(Instant::now(), time);
+    }
 }
 
 /// The drive, as the kernel asks for it.
 struct Served {
     medium: File,
     bytes: u64,
-    latency: Duration,
+    queue: Arc<Mutex<Queue>>,
 }
 
 impl Served {
     /// The copy counts as a part of the latency.
-    fn delayed(&self, copy: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let began = Instant::now();
+    fn delayed(&self, bytes: usize, copy: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let now = Instant::now();
+        let end = self.queue.lock().expect("no thread panics").end_of_request(now, bytes);
         let copied = copy();
-        sleep(self.latency.saturating_sub(began.elapsed()));
+        sleep(end.saturating_duration_since(Instant::now()));
         copied
     }
 }
@@ -145,7 +179,7 @@ impl Filesystem for Served {
         reply: ReplyData,
     ) {
         let mut bytes = vec![0; self.bytes.saturating_sub(offset).min(size.into()) as usize];
-        match self.delayed(|| self.medium.read_exact_at(&mut bytes, offset)) {
+        match self.delayed(bytes.len(), || self.medium.read_exact_at(&mut bytes, offset)) {
             Ok(()) => reply.data(&bytes),
             Err(_) => reply.error(Errno::EIO),
         }
@@ -163,7 +197,7 @@ impl Filesystem for Served {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match self.delayed(|| self.medium.write_all_at(data, offset)) {
+        match self.delayed(data.len(), || self.medium.write_all_at(data, offset)) {
             Ok(()) => reply.written(data.len() as u32),
             Err(_) => reply.error(Errno::EIO),
         }
@@ -175,5 +209,34 @@ impl Filesystem for Served {
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
         reply.ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ends_ms(queue: &mut Queue, now: Instant, sizes: &[usize]) -> Vec<u128> {
+        sizes.iter().map(|bytes| (queue.end_of_request(now, *bytes) - now).as_millis()).collect()
+    }
+
+    #[test]
+    fn a_request_waits_for_the_tighter_quota_and_at_least_the_latency() {
+        let now = Instant::now();
+        let [bytes_s, requests_s] = [1000, 4].map(|count| NonZeroU64::new(count).unwrap());
+        let quota = Some(Quota { bytes_s, requests_s });
+        let mut queue = Queue { latency: Duration::from_millis(400), quota, free_at: now };
+        assert_eq!(ends_ms(&mut queue, now, &[1, 1, 2000, 1]), [400, 500, 2500, 2750]);
+        let later = now + Duration::from_mins(1);
+        assert_eq!(ends_ms(&mut queue, later, &[1000]), [1000], "idle time earns no credit");
+    }
+
+    #[test]
+    fn without_quotas_requests_wait_only_for_a_stall() {
+        let now = Instant::now();
+        let mut queue = Queue { latency: Duration::from_millis(2), quota: None, free_at: now };
+        assert_eq!(ends_ms(&mut queue, now, &[1 << 20, 1 << 20]), [2, 2]);
+        queue.occupy(now, Duration::from_secs(3));
+        assert_eq!(ends_ms(&mut queue, now, &[1, 1]), [3000, 3000]);
     }
 }

@@ -3,7 +3,9 @@
 mod cluster;
 mod daemon;
 mod delay;
+mod device;
 mod disk;
+mod encrypted;
 mod filesystem;
 mod latency;
 mod network;
@@ -17,9 +19,10 @@ use anyhow::ensure;
 pub use cluster::{CLUSTER_ID, Cluster, Layout, PATIENCE};
 pub use daemon::{Daemon, Launch};
 pub use disk::AfterFailure;
+pub use encrypted::EncryptedDrive;
 pub use filesystem::{FileSystem, Kind, run};
 pub use flowstone_random::Random;
-pub use latency::LatencyDrive;
+pub use latency::{LatencyDrive, Quota};
 pub use network::{CLIENTS, Network, Rule};
 pub use ports::free_listener;
 
