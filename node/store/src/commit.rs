@@ -5,9 +5,9 @@
 //! group. Batches that arrive meanwhile form the next group, so groups grow with the load.
 //!
 //! A lane of the journal makes its group durable with one write. The segments are written later (`write_back.rs`). A lane of the
-//! segments writes each log to its segment, all in one submission, so that the kernel merges their flushes. On a fast drive, one
-//! group is in flight to the journal, and two to the segments. On a slow drive all lanes work, as `flowstone_log::overlap` decides,
-//! and a log may be in several groups. A log whose file is not ready joins a later group (`preparation.rs`, `early.rs`).
+//! segments writes each log to its segment, all in one submission, so that the kernel merges their flushes. `flowstone_log::groups`
+//! decides how many groups are in flight. On a slow drive, a log may be in several of them.
+//! A log whose file is not ready joins a later group (`preparation.rs`, `early.rs`).
 //!
 //! Invariants: a batch is reported durable only when it and all earlier batches of its log meet the log's durability mode. A
 //! failed write or flush takes its log directory offline.
@@ -21,7 +21,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_log::Activity;
-use flowstone_log::overlap::{GROUPS_MAX, Overlap};
+use flowstone_log::groups::Groups;
+use flowstone_log::overlap::GROUPS_MAX;
 use flowstone_log::routing::{DiskTotals, Route, Routing};
 use flowstone_runtime::local::{Notify, Permit, Semaphore};
 use flowstone_runtime::{PAGE_BYTES, deadline, now, spawn, turn_began};
@@ -64,15 +65,13 @@ pub struct Committer {
     /// The *turn*: only the lane that holds this permit may take the next group for the journal. If
     /// writes overlap, that lane offers the turn to the other lanes before its write has ended.
     journal_turn: Semaphore,
-    /// The earliest time at which the next journal write may begin while others are in flight.
-    journal_due: Cell<Instant>,
-    /// Whether the last group for the segments began while another one was in flight.
-    segments_overlapped: Cell<bool>,
+    groups: RefCell<Groups>,
     stats: RefCell<CommitStats>,
     pub meter: Meter,
 }
 
-/// The logs that wait for one route, and its groups in flight.
+/// The logs that wait for one route.
+#[derive(Default)]
 struct Queue {
     logs: RefCell<Vec<Rc<Inner>>>,
     /// Logs whose preparation has ended (`preparation.rs`), and that wait to join a group.
@@ -81,24 +80,9 @@ struct Queue {
     /// The `journal_turn` permit, if the lane that is writing has offered it to the other lanes. It
     /// is released only when a log is queued, so a single write wakes no second lane.
     offered_turn: Cell<Option<Permit>>,
-    running_groups: Cell<usize>,
-    running_logs: Cell<usize>,
-    overlap: RefCell<Overlap>,
 }
 
 impl Queue {
-    fn new(slow_latency: Duration) -> Self {
-        Self {
-            logs: RefCell::default(),
-            prepared: RefCell::default(),
-            wake: Notify::new(),
-            offered_turn: Cell::new(None),
-            running_groups: Cell::new(0),
-            running_logs: Cell::new(0),
-            overlap: RefCell::new(Overlap::new(slow_latency)),
-        }
-    }
-
     fn wake_lanes(&self) {
         self.offered_turn.set(None);
         self.wake.notify_all();
@@ -106,10 +90,6 @@ impl Queue {
 
     fn offer(&self, turn: Option<Permit>) {
         self.offered_turn.set(turn.filter(|_| self.len() == 0));
-    }
-
-    fn overlaps(&self) -> bool {
-        self.overlap.borrow().is_on()
     }
 
     fn len(&self) -> usize {
@@ -175,22 +155,18 @@ impl Committer {
     /// Starts a committer with its journal. It runs until [`Committer::stop`].
     pub fn start(journal: Rc<Journal>, meter: Meter, config: &StoreConfig) -> Rc<Self> {
         let at_once = config.open_files_max.div_ceil(2 * FAST_GROUPS).min(PREPARED_AT_ONCE);
-        let slow = config.routing.slow_latency;
         let committer = Rc::new(Self {
             journal,
             allocating: Semaphore::new(at_once),
             preparations: Preparations::new(at_once),
             routing: RefCell::new(Routing::new(config.routing)),
-            // Without direct I/O, journal writes never overlap: the kernel may report the error of
-            // one synchronous write to another one (fsyncgate).
-            to_journal: Queue::new(if config.direct_io { slow } else { Duration::MAX }),
-            to_segments: Queue::new(slow),
+            to_journal: Queue::default(),
+            to_segments: Queue::default(),
             full: RefCell::default(),
             retry_at: Cell::new(Instant::NEVER),
             stopped: Cell::new(false),
             journal_turn: Semaphore::new(1),
-            journal_due: Cell::default(),
-            segments_overlapped: Cell::new(false),
+            groups: RefCell::new(Groups::new(&config.routing, config.direct_io)),
             stats: RefCell::default(),
             meter,
         });
@@ -262,7 +238,7 @@ impl Committer {
         } else {
             Route::Segments
         };
-        (is_free || state.group.may_overlap(route) && self.queue_of(route).overlaps())
+        (is_free || state.group.may_overlap(route) && self.groups.borrow().overlaps(route))
             .then_some(route)
     }
 
@@ -291,17 +267,18 @@ impl Committer {
             }
             let woken = queue.wake.notified();
             self.retry_full();
+            let due = self.groups.borrow().journal_due();
             if queue.len() == 0 {
                 if self.stopped.get() {
                     return;
                 }
                 deadline(self.retry_at.get(), woken).await;
-            } else if queue.running_groups.get() > 0 && now() < self.journal_due.get() {
-                deadline(self.journal_due.get(), woken).await;
+            } else if let Some(due) = due.filter(|due| now() < *due) {
+                deadline(due, woken).await;
             } else {
                 self.commit(Route::Journal, &mut lane).await;
                 lane.turn = lane.turn.take().or_else(|| queue.offered_turn.take());
-                if lane.turn.is_none() && queue.running_groups.get() == 0 {
+                if lane.turn.is_none() && self.groups.borrow().count(Route::Journal) == 0 {
                     queue.wake.notify_all();
                 }
             }
@@ -352,20 +329,13 @@ impl Committer {
         lane.members.append(&mut queue.prepared.borrow_mut());
     }
 
-    /// Whether a group for the segments may begin. A second group in flight costs the disk another
-    /// flush. So on a fast drive, a second group begins only under load, and only once it has as
-    /// many logs as the running one.
+    /// Whether a group for the segments may begin.
     fn may_write_segments(&self) -> bool {
         let queue = &self.to_segments;
         let queued = queue.logs.borrow();
         let prepared = queue.prepared.borrow();
         let Some(log) = queued.first().or(prepared.first().map(|it| &it.log)) else { return false };
-        let is_loaded = log.disk().room.used() as u64 >= log.shard.config.routing.backlog_bytes;
-        match queue.running_groups.get() {
-            0 => true,
-            1 if is_loaded && queue.len() >= queue.running_logs.get() => true,
-            _ => queue.overlaps(),
-        }
+        self.groups.borrow().may_write_segments(queue.len(), log.disk().room.used() as u64)
     }
 
     /// Takes the logs that wait for a route as one group, and makes it durable.
@@ -387,10 +357,7 @@ impl Committer {
         let at = log.dir();
         let logs = lane.members.len();
         let disk = &shard.disks[at];
-        let queue = self.queue_of(route);
-        let others = self.to_journal.running_groups.get() + self.to_segments.running_groups.get();
-        queue.running_groups.update(|groups| groups + 1);
-        queue.running_logs.update(|running| running + logs);
+        let others = self.groups.borrow_mut().begin(route, logs);
         let bytes = lane.members.iter().filter_map(|it| it.run.as_ref()).map(Run::len).sum();
         // The drive's I/O scheduling is not told of the metadata log's commits. They happen twice a
         // second even on an idle node, and must not slow down consumers that read from disk.
@@ -402,8 +369,7 @@ impl Committer {
             Route::Segments => self.in_segments(&mut lane.members, files_at_once).await,
         }
         shard.cache_has_grown(bytes + logs * PAGE_BYTES);
-        queue.running_groups.update(|groups| groups - 1);
-        queue.running_logs.update(|running| running - logs);
+        self.groups.borrow_mut().end(route, logs);
         let ended = turn_began().max(began);
         let nanos = ended.since(began).as_nanos() as u64;
         *self.stats.borrow_mut() += CommitStats {

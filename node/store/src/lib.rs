@@ -26,7 +26,6 @@ mod discard;
 mod disk;
 mod download;
 mod drive;
-mod ends;
 mod epochs;
 mod error;
 mod gather;

@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use flowstone_types::{Offset, PartitionId, Uuid};
 
+pub mod books;
 mod first;
 mod marks;
 pub mod size;

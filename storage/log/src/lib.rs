@@ -14,7 +14,9 @@ mod activities;
 mod checkpoint;
 pub mod compaction;
 mod config;
+mod ends;
 mod epochs;
+pub mod groups;
 mod index;
 pub mod journal;
 mod kept;
@@ -42,6 +44,7 @@ pub use checkpoint::{
     decode_partition_metadata, encode_clean_shutdown, encode_offsets, encode_partition_metadata,
 };
 pub use config::{Compaction, Durability, LogConfig};
+pub use ends::Ends;
 pub use epochs::Epochs;
 pub use index::{CorruptIndex, OffsetIndex, TimeIndex, TimestampOffset};
 pub use kept::KeptLog;

@@ -4,6 +4,7 @@ use std::io;
 use std::rc::Rc;
 
 use flowstone_log::Activity;
+use flowstone_log::groups::SegmentsGroup;
 use flowstone_log::journal::{Missing, checksum};
 use flowstone_log::routing::Route;
 use flowstone_runtime::local::Permit;
@@ -177,11 +178,8 @@ impl Committer {
 
     /// Commits a group in its segments. No log's write waits for the flush of another.
     pub(super) async fn in_segments(&self, members: &mut Vec<Member>, files_at_once: usize) {
-        let queue = &self.to_segments;
         let began = turn_began();
-        let is_alone = queue.running_groups.get() == 1;
-        let is_busy = self.segments_overlapped.replace(!is_alone) || !is_alone;
-        let overlaps = is_busy && queue.overlaps();
+        let SegmentsGroup { is_alone, overlaps } = self.groups.borrow_mut().begin_in_segments();
         let commit = |Member { log, run, missing, .. }| async move {
             assert!(missing == Missing::Nothing, "an early copy goes only to the journal");
             let mut bytes = run.map_or(0, |run| run.len());
@@ -199,7 +197,8 @@ impl Committer {
         let written = gather_bounded(std::mem::take(members), files_at_once, commit).await;
         if written.iter().any(|it| it.is_flushed == Some(true)) {
             let bytes = written.iter().map(|it| it.bytes).sum();
-            queue.overlap.borrow_mut().ended(turn_began().0 - began.0, bytes, is_alone);
+            let nanos = turn_began().0 - began.0;
+            self.groups.borrow_mut().measured(Route::Segments, nanos, bytes, is_alone);
         }
         self.end_in_segments(written);
     }
@@ -208,7 +207,7 @@ impl Committer {
     /// drive, the next lane may begin once the pieces have their position in the file, so `turn` is
     /// offered to it then.
     async fn journaled(&self, pieces: &[Piece], turn: &mut Option<Permit>) -> bool {
-        if !self.journal.has_room(pieces) {
+        if !self.journal.admit(pieces) {
             return false;
         }
         for Piece { log, run, .. } in pieces {
@@ -259,16 +258,16 @@ impl Committer {
 
     async fn append(&self, pieces: &[Piece], turn: &mut Option<Permit>) -> io::Result<bool> {
         assert!(turn.is_some(), "only the lane with the turn places frames");
-        let Some(mut append) = self.journal.place(pieces).await else { return Ok(false) };
-        let overlap = &self.to_journal.overlap;
+        let Some(append) = self.journal.place().await else { return Ok(false) };
         let began = turn_began();
-        if overlap.borrow().is_on() {
-            self.journal_due.set(began.after(overlap.borrow().spacing()));
+        if self.groups.borrow_mut().begin_append(began) {
             self.to_journal.offer(turn.take());
         }
-        let written = append.write().await;
-        overlap.borrow_mut().ended(turn_began().0 - began.0, append.bytes, append.is_alone);
-        self.journal.finish(&append, written, pieces).await
+        let written = self.journal.write(&append, pieces).await;
+        let nanos = turn_began().0 - began.0;
+        let bytes = append.size.bytes as usize;
+        self.groups.borrow_mut().measured(Route::Journal, nanos, bytes, append.is_alone);
+        self.journal.finish(&append, written).await
     }
 
     /// Tells the watchers only after all flushes of the group have ended. A disk that fails one

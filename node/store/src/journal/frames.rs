@@ -1,6 +1,7 @@
 //! Lays the runs of a group out as frames.
 
 use bytes::Bytes;
+use flowstone_log::journal::books::Size;
 use flowstone_log::journal::{
     Content, FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, MARK_BYTES, Mark, Place, Stamp, seal_frame,
     seal_marked_frame,
@@ -21,8 +22,13 @@ const PAGED_BYTES_MIN: usize = 8 << 10;
 const KEPT_BYTES: usize = 16 << 10;
 
 /// The size of the frames of these pieces.
-pub(super) fn framed_bytes(pieces: &[Piece]) -> u64 {
-    split(pieces).map(|pieces| Layout::of(pieces).all as u64).sum()
+pub(super) fn framed_size(pieces: &[Piece]) -> Size {
+    let mut size = Size::default();
+    for pieces in split(pieces) {
+        size.frames += 1;
+        size.bytes += Layout::of(pieces).all as u64;
+    }
+    size
 }
 
 /// Cuts pieces into frames' worth.
@@ -115,13 +121,11 @@ fn in_new_pages(padded: usize, write: impl Fn(&mut Buffer)) -> Bytes {
 }
 
 /// A frame without entries: one page.
-pub(super) fn empty_frame(stamp: Stamp) -> Bytes {
-    let layout = Layout::of(&[]);
-    in_new_pages(layout.padded, |head| write_head(&[], &layout, stamp, head))
-}
-
-/// A frame that has only marks: one page.
-pub(super) fn mark_frame(stamp: Stamp, marks: &[(PartitionId, Mark)]) -> Bytes {
+pub(super) fn page_frame(stamp: Stamp, marks: &[(PartitionId, Mark)]) -> Bytes {
+    if marks.is_empty() {
+        let layout = Layout::of(&[]);
+        return in_new_pages(layout.padded, |head| write_head(&[], &layout, stamp, head));
+    }
     let frame = flowstone_log::journal::mark_frame(stamp, marks);
     in_new_pages(PAGE_BYTES, |page| page.extend_from_slice(&frame))
 }

@@ -1,11 +1,11 @@
-//! Adds files to a journal, as `flowstone_log::journal::size` decides. On a full disk, the files give their space back.
+//! Adds files to a journal, as `flowstone_log::journal::size` decides.
 //!
 //! Invariant: a file has its whole size before its first frame. Extending it would lock the file against commits, and make each
 //! of them flush the file system's own log.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -13,14 +13,15 @@ use std::time::Duration;
 use flowstone_log::journal::size::Limits;
 use flowstone_log::names;
 use flowstone_log::space::limit;
-use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{
-    File, OpenOptions, PAGE_BYTES, deadline, fs, now, random_u64, shard_count, shard_index, spawn,
+    Buffer, File, OpenOptions, deadline, fs, now, random_u64, shard_count, shard_index,
 };
 
-use super::{Books, Journal, JournalFile, PREPARE_RETRY, ZERO_STEP_BYTES, begin, remove, zeros};
+use super::{Journal, JournalFile, begin, remove};
 use crate::dir::lock;
 
+/// The size of one write that fills a file with zeros.
+const ZERO_STEP_BYTES: u64 = 256 << 10;
 /// Zeros are written this many times as fast as frames. The journal doubles when half of it is left, so 2 would be just in time.
 const ZEROS_FACTOR: u64 = 4;
 /// The longest pause between two steps of zeros: 8 MiB a second.
@@ -49,75 +50,45 @@ impl JournalSizes {
 }
 
 impl Journal {
-    /// Begins to make another file if the load needs one. Returns whether one is being made.
-    pub(super) fn grow(self: &Rc<Self>) -> bool {
-        let mut books = self.books.borrow_mut();
-        let logs = books.files.iter().map(|file| file.logs.len()).max().unwrap_or(0);
-        if !books.preparing && books.bytes() < books.demand.bytes(logs) && now() >= books.prepare_at
-        {
-            books.preparing = true;
-            spawn(self.clone().add_file());
-        }
-        books.preparing
-    }
-
-    async fn add_file(self: Rc<Self>) {
+    pub(super) async fn add_file(self: Rc<Self>) {
         let path = self.dir().join(names::journal(random_u64()));
         let made = self.make_file(&path).await.unwrap_or_else(|error| {
             self.give_way(error);
             None
         });
-        let unused = if let Some(made) = made {
-            self.books.borrow_mut().add(made)
-        } else {
-            self.books.borrow_mut().prepare_at = now().after(PREPARE_RETRY);
-            Some(path)
+        let is_made = made.is_some();
+        let unused = match made {
+            Some((file, bytes, generation)) => {
+                let at = self.books.borrow_mut().add_file(bytes, generation);
+                self.put_file(at, JournalFile { path, file }).map(|old| old.path)
+            }
+            None => Some(path),
         };
         if let Some(path) = unused {
             remove(&path).await;
         }
-        self.books.borrow_mut().preparing = false;
+        self.books.borrow_mut().growth_ended(is_made, now());
         self.note_size();
         self.changed.notify_all();
     }
 
-    /// Has all files emptied and cut to their first frame. Groups go to their segments until the journal grows again.
-    pub fn give_back(self: &Rc<Self>) {
-        let mut books = self.books.borrow_mut();
-        books.prepare_at = now().after(PREPARE_RETRY);
-        let mut going: Vec<usize> =
-            (0..books.files.len()).filter(|at| books.files[*at].bytes > 0).collect();
-        going.sort_by_key(|at| books.files[*at].logs.len()); // Unused files need no flush.
-        for at in &going {
-            (books.files[*at].is_to_give_back, books.files[*at].is_awaited) = (true, true);
+    /// Returns the file that has had this index.
+    fn put_file(&self, at: usize, file: JournalFile) -> Option<JournalFile> {
+        let mut files = self.files.borrow_mut();
+        if let Some(old) = files.get_mut(at) {
+            return Some(std::mem::replace(old, file));
         }
-        drop(books);
-        for at in going {
-            self.empty(at, Duration::ZERO);
-        }
+        files.push(file);
+        None
     }
 
-    /// Cuts a file whose new use has just begun. Its first frame stays: without that, old frames that a power cut brings back would
-    /// look like damage.
-    pub(super) async fn shrink(&self, at: usize, file: &File) -> io::Result<()> {
-        file.set_len(PAGE_BYTES as u64).await?;
-        if let Some(file) = self.books.borrow_mut().files.get_mut(at) {
-            file.bytes = 0;
-            file.used = file.position;
-            file.is_to_give_back = false;
-            file.is_to_erase = false;
-        }
-        self.note_size();
-        Ok(())
-    }
-
-    fn note_size(&self) {
+    pub(super) fn note_size(&self) {
         self.dir.space().returned(); // Steps that wait for this journal try again.
         lock(&self.dir.journal_sizes().0).insert(shard_index(), self.books.borrow().bytes());
     }
 
-    /// `None` if the journal is at its limit, closes, or gives its space back.
-    async fn make_file(&self, path: &Path) -> io::Result<Option<JournalFile>> {
+    /// Makes a file, and returns it with its size and its generation. `None` if the journal is at its limit, closes, or gives its space back.
+    async fn make_file(&self, path: &Path) -> io::Result<Option<(File, u64, u64)>> {
         let space = self.dir.measure_space().await?;
         let limits = Limits::new(self.dir_bytes_max, space.total, shard_count());
         let bytes = self.dir.journal_sizes().next_file(limits, self.books.borrow().bytes());
@@ -133,15 +104,14 @@ impl Journal {
             io::ErrorKind::Unsupported => Ok(()),
             _ => Err(error),
         })?;
-        let zeros = zeros();
-        let appended = self.books.borrow().appended_bytes;
+        let appended = self.books.borrow().appended_bytes();
         for from in (0..bytes).step_by(ZERO_STEP_BYTES as usize) {
             self.pause_until_appended(appended + from / ZEROS_FACTOR).await;
-            if self.books.borrow().closed || now() < self.books.borrow().prepare_at {
+            if !self.books.borrow().may_grow(now()) {
                 return Ok(None);
             }
             let to = bytes.min(from + ZERO_STEP_BYTES);
-            self.write_zeros(&file, &zeros, from, to).await?;
+            self.write_zeros(&file, from, to).await?;
             self.prepared_bytes.update(|prepared| prepared + to - from);
             if to == bytes || to.is_multiple_of(UNFLUSHED_BYTES_MAX) {
                 file.sync().await?;
@@ -150,27 +120,19 @@ impl Journal {
         drop(file);
         fs::sync_dir(self.dir()).await?;
         let file = File::open(path, OpenOptions { dsync: true, ..options }).await?;
-        Ok(Some(JournalFile {
-            path: path.to_owned(),
-            generation: begin(&file).await?,
-            file,
-            writing: Rc::new(Semaphore::new(1)),
-            appends: 0,
-            is_torn: false,
-            marks: Vec::new(),
-            frames: 1,
-            settled: 1,
-            position: PAGE_BYTES as u64,
-            bytes,
-            used: PAGE_BYTES as u64,
-            is_to_erase: false,
-            is_to_give_back: false,
-            logs: BTreeMap::new(),
-            oldest_segments: HashMap::default(),
-            new_logs: BTreeSet::new(),
-            emptying: false,
-            is_awaited: false,
-        }))
+        let generation = begin(&file).await?;
+        Ok(Some((file, bytes, generation)))
+    }
+
+    pub(super) async fn write_zeros(&self, file: &File, from: u64, to: u64) -> io::Result<()> {
+        let mut zeros = Buffer::with_capacity(ZERO_STEP_BYTES as usize);
+        zeros.extend_with_zeros(ZERO_STEP_BYTES as usize);
+        let zeros = zeros.freeze();
+        for at in (from..to).step_by(ZERO_STEP_BYTES as usize) {
+            let pages = zeros.slice(..ZERO_STEP_BYTES.min(to - at) as usize);
+            self.dir.drive().write_in_steps(file, pages, at).await?;
+        }
+        Ok(())
     }
 
     /// Under load, this returns just after a commit: the moment that is furthest from the next one.
@@ -178,21 +140,8 @@ impl Journal {
         let until = now().after(ZEROS_PAUSE_MAX);
         let is_early = || {
             let books = self.books.borrow();
-            books.had_room && books.appended_bytes < bytes
+            books.had_room() && books.appended_bytes() < bytes
         };
         while is_early() && deadline(until, self.changed.notified()).await.is_some() {}
-    }
-}
-
-impl Books {
-    /// Adds a file. If it takes the place of one that has given its space back, returns the path of that one.
-    fn add(&mut self, made: JournalFile) -> Option<PathBuf> {
-        let Some(old) = self.files.iter_mut().find(|file| file.bytes == 0 && !file.emptying) else {
-            self.files.push(made);
-            return None;
-        };
-        assert!(old.logs.is_empty(), "a file that has given its space back has no batches");
-        let writing = old.writing.clone(); // A task may still wait for it.
-        Some(std::mem::replace(old, JournalFile { writing, ..made }).path)
     }
 }

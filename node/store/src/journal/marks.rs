@@ -1,23 +1,25 @@
-//! Tells a replay that a log was truncated or deleted, without flushing any other log.
-//!
-//! Each file with such records of the log gets a frame with a mark. So a file says by itself what a replay takes from it, and the
-//! files need no order. Logs that are truncated or deleted together share these frames.
+//! Tells a replay that a log was truncated or deleted, and waits until no journal file has a log's records.
 //!
 //! Invariant: the records are flushed in their segments before their cut is written, and no segment changes before all cuts are
 //! durable. So a replay may find any part of the cuts.
 
 use std::rc::Rc;
+use std::time::Duration;
 
-use flowstone_log::journal::{MARKS_MAX, Mark};
-use flowstone_runtime::{PAGE_BYTES, spawn};
+use flowstone_log::journal::Mark;
+use flowstone_runtime::{deadline, now};
+use flowstone_types::{Offset, PartitionId};
 
-use super::frames::{empty_frame, mark_frame};
-use super::{Journal, JournalFile};
+use super::Journal;
+use super::reuse::EMPTY_RETRY;
 use crate::error::StorageError;
 use crate::log::Inner;
 
-/// Marks extend a full file by at most this much.
-const EXTENSION_BYTES_MAX: u64 = 1 << 20;
+/// How long a truncation or a move of a log keeps waiting for the journal's files to be emptied,
+/// once a shutdown has begun.
+const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
+/// Above the base offset of any segment.
+const ALL: Offset = Offset(i64::MAX);
 
 impl Journal {
     /// Returns once a replay brings nothing of this log back. All that it has journaled is flushed, and it has no commits.
@@ -26,67 +28,93 @@ impl Journal {
         let journaled = log.state.borrow().ends.journaled();
         let flushed = log.state.borrow().ends.flushed();
         assert!(journaled <= flushed, "journaled records are flushed before their cut");
-        self.mark(log, Mark::Cut, |file| file.oldest_segments.contains_key(&log.id)).await;
-        self.records_cut();
+        self.mark(log, Mark::Cut).await;
+        self.books.borrow_mut().records_cut(now());
         self.release(log).await // A file that has taken no cut is emptied.
     }
 
     /// Keeps a replay from creating the directory of a closed log again. A deletion frees space, so it goes on if that fails.
     pub async fn keep_deleted(self: &Rc<Self>, log: &Inner) {
         assert!(log.is_closed(), "a log is closed before its deletion is marked");
-        let would_create = |file: &JournalFile| file.new_logs.contains(&log.id);
-        self.mark(log, Mark::Deleted, would_create).await;
-        if self.books.borrow().files.iter().any(would_create) {
+        self.mark(log, Mark::Deleted).await;
+        if self.books.borrow().would_create(log.id) {
             self.dir.replay_may_create_deleted_log();
         }
     }
 
-    /// Writes a mark to each file that `needs` it. Returns when those writes have ended, also if they have failed.
-    async fn mark(self: &Rc<Self>, log: &Inner, mark: Mark, needs: impl Fn(&JournalFile) -> bool) {
-        for (at, file) in self.books.borrow_mut().files.iter_mut().enumerate() {
-            if needs(file) {
-                file.marks.push((log.id, log.partition, mark));
-                let journal = self.clone();
-                let writing = file.writing.clone();
-                spawn(async move {
-                    let _writing = writing.acquire().await;
-                    journal.write_marks(at).await;
-                });
-            }
-        }
-        let waits = |file: &JournalFile| file.marks.iter().any(|(id, ..)| *id == log.id);
-        while self.books.borrow().files.iter().any(waits) {
+    /// Writes a mark to each file that needs it. Returns when those writes have ended, also if they have failed.
+    async fn mark(self: &Rc<Self>, log: &Inner, mark: Mark) {
+        self.change(|books| books.mark(log.id, log.partition, mark));
+        while self.books.borrow().has_waiting_mark(log.id) {
             self.changed.notified().await;
         }
     }
 
-    /// Writes the marks that wait for a file. The caller holds [`JournalFile::writing`].
-    pub(super) async fn write_marks(&self, at: usize) {
+    /// Whether a replay may find records of this log.
+    pub fn refers_to(&self, log: &Inner) -> bool {
+        self.books.borrow().refers_below(log.id, ALL)
+    }
+
+    /// Notes that a closed log is being deleted.
+    pub fn deleted(&self, log: &Inner) {
+        self.books.borrow_mut().note_deleted(log.id, log.partition);
+    }
+
+    /// Waits until no journal file refers to this log, so that a replay restores nothing of it. No
+    /// batch of the log may be on its way to the journal. Logs that wait at the same time share the
+    /// work of emptying the files.
+    pub async fn release(self: &Rc<Self>, log: &Inner) -> Result<(), StorageError> {
+        let mut closing = None;
+        let is_wanted = || {
+            let is_late = log.shard.closed.get()
+                && now() >= closing.get_or_insert_with(now).after(CLOSE_PATIENCE);
+            !is_late && log.state.borrow().goes_on()
+        };
+        self.release_while(log.id, ALL, is_wanted).await
+    }
+
+    /// Waits until a replay would write nothing to this log's segments below `end`, which are
+    /// sealed. The log may go on taking batches.
+    pub async fn release_below(
+        self: &Rc<Self>,
+        log: &Inner,
+        end: Offset,
+        is_wanted: impl FnMut() -> bool,
+    ) -> Result<(), StorageError> {
+        self.release_while(log.id, end, is_wanted).await
+    }
+
+    /// Waits until no journal file has records of a deleted log of this partition. A replica that
+    /// is reassigned away and back has the same topic id, so a replay would write the old records
+    /// into its new log.
+    pub async fn release_deleted(
+        self: &Rc<Self>,
+        id: PartitionId,
+        is_wanted: impl FnMut() -> bool,
+    ) -> Result<(), StorageError> {
+        let Some(log) = self.books.borrow().deleted_log(id) else { return Ok(()) };
+        self.release_while(log, ALL, is_wanted).await
+    }
+
+    async fn release_while(
+        self: &Rc<Self>,
+        log: u64,
+        end: Offset,
+        mut is_wanted: impl FnMut() -> bool,
+    ) -> Result<(), StorageError> {
         loop {
-            let (marks, may_write) = {
-                let books = self.books.borrow();
-                let Some(file) = books.files.get(at).filter(|it| !it.marks.is_empty()) else {
-                    return;
-                };
-                let end = file.position + 2 * PAGE_BYTES as u64;
-                let marks = file.marks.iter().take(MARKS_MAX).map(|(_, id, mark)| (*id, *mark));
-                let marks: Vec<_> = marks.collect();
-                (marks, !books.closed && end <= file.bytes + EXTENSION_BYTES_MAX)
-            };
-            // With the empty frame behind it, damage to this frame cannot look like a torn write.
-            let is_durable = may_write
-                && self.append_page(at, |stamp| mark_frame(stamp, &marks)).await
-                && self.append_page(at, empty_frame).await;
-            if let Some(file) = self.books.borrow_mut().files.get_mut(at) {
-                for (id, _, mark) in file.marks.drain(..marks.len()).filter(|_| is_durable) {
-                    file.new_logs.remove(&id);
-                    if mark == Mark::Cut {
-                        file.logs.remove(&id);
-                        file.oldest_segments.remove(&id);
-                    }
-                }
+            let changed = self.changed.notified();
+            if !self.books.borrow().refers_below(log, end) {
+                return Ok(());
             }
-            self.changed.notify_all();
+            if let Some(error) = self.dir.failure() {
+                return Err(error);
+            }
+            if !is_wanted() || self.books.borrow().is_closed() {
+                return Err(StorageError::Closed);
+            }
+            self.change(|books| books.release_below(log, end));
+            deadline(now().after(EMPTY_RETRY), changed).await;
         }
     }
 }

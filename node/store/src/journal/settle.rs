@@ -31,7 +31,7 @@ impl Journal {
     pub(super) async fn settle(&self, logs: Vec<(Rc<Inner>, Offset)>) -> Vec<Rc<Inner>> {
         let settling = self.settling.acquire().await;
         let count = logs.len();
-        let appended = self.books.borrow().appended_bytes;
+        let appended = self.books.borrow().appended_bytes();
         let mut logs = logs.into_iter().filter(|(log, end)| !is_settled(log, *end)).peekable();
         let places = Semaphore::new(STEPS_AT_ONCE);
         let mut begun = 0;
@@ -70,14 +70,11 @@ impl Journal {
 
     /// Waits for the end of a commit. Returns how many of `count` logs are due, if the first was due at `appended` bytes.
     async fn next_due(&self, count: usize, appended: u64) -> usize {
-        let is_urgent = {
-            let books = self.books.borrow();
-            !books.had_room || books.files.iter().any(|file| file.is_awaited)
-        };
+        let is_urgent = self.books.borrow().is_emptying_urgent();
         let due = || {
             let books = self.books.borrow();
             let bytes = (books.bytes() / DUE_SHARE).max(1);
-            (count as u64 * (books.appended_bytes - appended).min(bytes) / bytes) as usize
+            (count as u64 * (books.appended_bytes() - appended).min(bytes) / bytes) as usize
         };
         if is_urgent || due() == count {
             return count;

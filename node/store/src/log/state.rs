@@ -5,14 +5,13 @@ use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
 
 use flowstone_log::space::Claim;
-use flowstone_log::{Durability, Log as Core, Sealed};
+use flowstone_log::{Durability, Ends, Log as Core, Sealed};
 use flowstone_types::{Instant, Offset};
 
 use super::LogState;
 use crate::cleaning::Cleaning;
 use crate::commit::GroupPart;
 use crate::damage::DamagedSegments;
-use crate::ends::Ends;
 use crate::error::StorageError;
 use crate::hand_over::Departure;
 use crate::moving::Moving;

@@ -17,12 +17,11 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_log::{Activity, ProducerState, RemotePart};
+use flowstone_log::{Activity, Ends, ProducerState, RemotePart};
 use flowstone_runtime::local::{Sender, oneshot};
 use flowstone_runtime::{sleep, spawn, wall_clock};
 use flowstone_types::{LeaderEpoch, Offset};
 
-use crate::ends::Ends;
 use crate::error::StorageError;
 use crate::log::{Inner, Log, Pending, State, Unflushed, Writer};
 use crate::tail::Tail;

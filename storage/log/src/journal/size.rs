@@ -22,7 +22,7 @@ const VOLUME_SHARE: u64 = 20;
 const SMALL_VOLUME_BYTES: u64 = 64 << 20;
 
 /// The load of one journal.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct Demand {
     window_ends: Instant,
     window_bytes: u64,

@@ -6,8 +6,8 @@
 use flowstone_types::Offset;
 
 /// Offsets. Everything below each of them is what its name says.
-#[derive(Debug)]
-pub(crate) struct Ends {
+#[derive(Clone, Debug)]
+pub struct Ends {
     written: Offset,
     flushed: Offset,
     journaled: Offset,
