@@ -9,7 +9,6 @@ import coordinated
 import drives
 import keyed
 import latency
-import machine
 import mirroring
 import omb
 import registry
@@ -21,6 +20,7 @@ import starts
 import steady
 import tiered
 import volume
+import whole_machine
 from steady import FanOut, Fetch, Produce, Tool
 
 
@@ -698,7 +698,7 @@ ROWS += [
             f"{title} at saturation{drive}: the whole machine's CPU time until the drive has the records",
             PROMISES,
             Metric("box_per_gb", "machine CPU-s/GB"),
-            run=machine.Saturation(has_keys=name == "keys", is_encrypted=bool(drive)),
+            run=whole_machine.Saturation(has_keys=name == "keys", is_encrypted=bool(drive)),
             goals=(Goal("kafka", 1.5, 2.5, "flowstone-written"),),
             extra=(CPU_GB, Metric("kernel_per_gb", "kernel threads CPU-s/GB"), MB_S),
         )
