@@ -10,9 +10,9 @@ pub struct Traffic {
     /// Bytes of batches appended.
     pub bytes_in: Cell<u64>,
     /// Bytes of batches sent to consumers.
-    pub bytes_out: Cell<u64>,
-    /// Bytes in `bytes_out` that a throttled consumer did not get. So many of the next bytes are not counted.
-    pub unsent: Cell<u64>,
+    pub bytes_out: Sent,
+    /// The offsets that these batches have covered.
+    pub offsets_out: Sent,
     /// Produce requests that touched it, and those of them that failed.
     pub produce_requests: Cell<u64>,
     /// See `produce_requests`.
@@ -25,6 +25,34 @@ pub struct Traffic {
     pub replicated_in: Cell<u64>,
     /// Bytes of batches sent to followers.
     pub replicated_out: Cell<u64>,
+}
+
+/// A count of what consumers have got. It never falls.
+#[derive(Default)]
+pub struct Sent {
+    total: Cell<u64>,
+    /// A part of `total` that no consumer got. So much of the next amounts is not counted.
+    unsent: Cell<u64>,
+}
+
+impl Sent {
+    /// The count.
+    pub fn get(&self) -> u64 {
+        self.total.get()
+    }
+
+    /// Counts an amount that was read for a consumer.
+    #[inline]
+    pub fn add(&self, amount: u64) {
+        let counted = self.unsent.get().min(amount);
+        self.unsent.set(self.unsent.get() - counted);
+        add(&self.total, amount - counted);
+    }
+
+    /// Notes that a counted amount is not sent after all.
+    pub fn take_back(&self, amount: u64) {
+        add(&self.unsent, amount);
+    }
 }
 
 /// The same counters as plain values.
@@ -55,11 +83,10 @@ pub struct Totals {
 }
 
 impl Traffic {
-    /// Counts bytes for a consumer.
-    pub fn count_out(&self, bytes: u64) {
-        let counted = self.unsent.get().min(bytes);
-        self.unsent.set(self.unsent.get() - counted);
-        add(&self.bytes_out, bytes - counted);
+    /// Notes that so many of the bytes and offsets that were read for a consumer are not sent.
+    pub fn take_back(&self, bytes: u64, offsets: u64) {
+        self.bytes_out.take_back(bytes);
+        self.offsets_out.take_back(offsets);
     }
 
     /// The counters as they are now.

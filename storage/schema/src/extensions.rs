@@ -45,6 +45,8 @@ extensions! {
         "The logs of deleted topics that the broker keeps.";
     TIERED_STATUS = 0x4661, "DescribeLogDirs request and response",
         "The state of the broker's tiered storage.";
+    TRAFFIC = 0x4662, "DescribeLogDirs request and response",
+        "The records and bytes that each topic has taken and served, for the console.";
     NODES = 0x4655, "DescribeCluster request and response",
         "The versions and states of all nodes.";
     UNDELETE = 0x4660, "CreateTopics request, topic",

@@ -6,6 +6,7 @@ use flowstone_wire::messages::list_offsets_request::{ListOffsetsPartition, ListO
 use flowstone_wire::messages::{BrokerId, DescribeLogDirsRequest, ListOffsetsRequest};
 use flowstone_wire::tiered::{TieredPartition, TieredStatus};
 use flowstone_wire::topic_name;
+use flowstone_wire::traffic::Traffic;
 
 use crate::client::Cluster;
 use crate::commands::partitions::{Place, by_topic};
@@ -61,6 +62,15 @@ pub fn tiered(cluster: &mut Cluster, broker: i32) -> Result<Option<TieredStatus>
     let response = cluster.call(broker, |_| TieredStatus::ask(request))?;
     check(|| format!("tiered storage of broker {broker}"), response.error_code, None)?;
     Ok(TieredStatus::of(&response))
+}
+
+/// Asks each of these brokers for the traffic of its topics. `None` if one of them refuses or does not tell it, as Apache Kafka.
+pub fn traffic(cluster: &mut Cluster, brokers: &[i32]) -> Option<BTreeMap<i32, Traffic>> {
+    let ask = |id: &i32| {
+        let response = cluster.call(*id, |_| Traffic::request()).ok()?;
+        Some((*id, Traffic::of(&response)?))
+    };
+    brokers.iter().map(ask).collect()
 }
 
 /// The tiered partitions that these brokers lead. A partition is left out if its leader refuses or does not answer.

@@ -15,6 +15,7 @@ use flowstone_wire::messages::describe_log_dirs_response::{
 use flowstone_wire::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use flowstone_wire::symptoms::{Kind, Symptom, Symptoms};
 use flowstone_wire::tiered::TieredStatus;
+use flowstone_wire::traffic::{TopicTraffic, Traffic};
 use flowstone_wire::undelete::Deleted;
 use flowstone_wire::usage::Usage;
 use flowstone_wire::{ErrorCode, string, topic_name};
@@ -53,6 +54,9 @@ impl Respond for DescribeLogDirsRequest {
             && let Some(status) = tiered_status::gather(shard).await
         {
             response = status.answer(response);
+        }
+        if Traffic::is_asked(&request) {
+            response = traffic(shard).await.answer(response);
         }
         if let Some(name) = Deleted::asked(&request) {
             return kept_logs::report(shard, name).await.add_to(response);
@@ -157,6 +161,30 @@ fn damaged_segments(shard: &Shard) -> Vec<Symptom> {
         })
     };
     shard.store.damaged_logs().into_iter().filter_map(of_log).collect()
+}
+
+/// The counters of all partitions, added up by topic.
+async fn traffic(shard: &Rc<Shard>) -> Traffic {
+    let of_shard = |shard: Rc<Shard>| async move {
+        let partitions = shard.replicas.all();
+        let counters = partitions.iter().map(|it| TopicTraffic {
+            topic_id: it.id.topic,
+            bytes_in: it.traffic.bytes_in.get().cast_signed(),
+            offsets_out: it.traffic.offsets_out.get().cast_signed(),
+            bytes_out: it.traffic.bytes_out.get().cast_signed(),
+            ..TopicTraffic::default()
+        });
+        counters.filter(|it| it.bytes_in > 0 || it.bytes_out > 0).collect::<Vec<_>>()
+    };
+    let mut sums: BTreeMap<Uuid, TopicTraffic> = BTreeMap::new();
+    for counters in shard.survey(of_shard).await.into_iter().flatten() {
+        let sum = sums.entry(counters.topic_id).or_default();
+        sum.topic_id = counters.topic_id;
+        sum.bytes_in += counters.bytes_in;
+        sum.offsets_out += counters.offsets_out;
+        sum.bytes_out += counters.bytes_out;
+    }
+    Traffic { topics: sums.into_values().collect(), ..Traffic::default() }
 }
 
 fn io_choice(broker: i32) -> Symptom {

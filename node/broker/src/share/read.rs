@@ -14,7 +14,6 @@ use flowstone_replicas::fetch::partition_read::{Again, Room, read_partition};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::Wanted;
 use flowstone_replicas::fetch::tiered::{ConsumerId, wake_later};
-use flowstone_replicas::traffic::add;
 use flowstone_runtime::{local, now};
 use flowstone_share::{Acquired, Ask, LogBatch};
 use flowstone_wire::ErrorCode;
@@ -110,9 +109,10 @@ pub async fn acquire(
     let sent = acquired.first().zip(acquired.last()).map_or(0..0, |(first, last)| {
         positions[batch_of(first.offsets.start)]..positions[batch_of(last.offsets.end - 1) + 1]
     });
-    add(&led.partition.traffic.unsent, (read.bytes - sent.len()) as u64);
-    budget.ask.records_max -=
-        acquired.iter().map(|it| it.offsets.end - it.offsets.start).sum::<i64>();
+    let count = acquired.iter().map(|it| it.offsets.end - it.offsets.start).sum::<i64>();
+    let unsent_offsets = read.offsets.saturating_sub(count.unsigned_abs());
+    led.partition.traffic.take_back((read.bytes - sent.len()) as u64, unsent_offsets);
+    budget.ask.records_max -= count;
     budget.bytes = budget.bytes.saturating_sub(sent.len());
     budget.is_empty &= sent.is_empty();
     Ok(Records { parts: slice(read.parts, sent), acquired })
@@ -153,7 +153,7 @@ pub async fn copy(
             continue;
         }
         let read = attempt.result?;
-        add(&led.partition.traffic.unsent, read.bytes as u64);
+        led.partition.traffic.take_back(read.bytes as u64, read.offsets);
         let end = match list_batches(&read.parts, &[]).0.last() {
             Some(last) => last.offsets.end,
             None if read.has_more => from,

@@ -25,6 +25,7 @@ mod table;
 mod tests;
 pub mod tiered;
 pub mod tombstones;
+pub mod traffic;
 pub mod undelete;
 pub mod usage;
 

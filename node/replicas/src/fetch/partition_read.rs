@@ -22,6 +22,8 @@ pub struct PartitionRead {
     pub parts: Vec<Bytes>,
     /// The total length of `parts`.
     pub bytes: usize,
+    /// How many offsets the reader passes with `parts`.
+    pub offsets: u64,
     /// Whether the partition has further records that a limit kept out of this read.
     pub has_more: bool,
     /// Whether those records are on their way from tiered storage. The reader then calls [`tiered::wake_later`].
@@ -61,6 +63,7 @@ impl PartitionRead {
         Self {
             parts: Vec::new(),
             bytes: 0,
+            offsets: 0,
             has_more: false,
             awaits_store: false,
             high_watermark: partition.high_watermark(),
@@ -195,13 +198,14 @@ pub async fn read_partition<K>(
         read.expired = expired_below.filter(matters).map(ExpiredBelow);
     }
     if matches!(again, Again::No) {
-        count(partition, reader, read.bytes);
+        count(partition, reader, &read);
     }
     Attempt { result: Ok(read), again }
 }
 
 /// Counts a read in the metrics. Only its last attempt is counted.
-fn count(partition: &Partition, reader: &Reader, bytes: usize) {
+fn count(partition: &Partition, reader: &Reader, read: &PartitionRead) {
+    let bytes = read.bytes;
     let traffic = &partition.traffic;
     add(&traffic.fetch_requests, 1);
     partition.log.count_read(bytes);
@@ -209,7 +213,8 @@ fn count(partition: &Partition, reader: &Reader, bytes: usize) {
         add(&traffic.replicated_out, bytes as u64);
         partition.has_sent(bytes);
     } else {
-        traffic.count_out(bytes as u64);
+        traffic.bytes_out.add(bytes as u64);
+        traffic.offsets_out.add(read.offsets);
     }
 }
 
@@ -312,6 +317,7 @@ async fn read_records<K>(
     read.has_more = records.next < end;
     read.parts = records.parts;
     read.bytes = records.bytes;
+    read.offsets = if records.bytes > 0 { records.next.0.abs_diff(from.0) } else { 0 };
     // If the earlier partitions turn out to be empty, this one has the response's first batch,
     // which is sent whatever its size (KIP-74). So it is read again after them.
     let is_passed_over = read.bytes == 0 && read.has_more && !room.is_its_turn;

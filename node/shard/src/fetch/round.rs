@@ -17,7 +17,6 @@ use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::PartitionKey;
 use flowstone_replicas::fetch::tiered::wake_later;
 use flowstone_replicas::partition::Partition;
-use flowstone_replicas::traffic::add;
 use flowstone_types::PartitionId;
 use flowstone_wire::ErrorCode;
 use std::iter::once;
@@ -256,13 +255,12 @@ pub async fn take_back(
     first: usize,
 ) {
     for (place, read) in places.due().zip(reads).skip(first) {
-        let bytes = read.as_ref().map_or(0, |read| read.bytes as u64);
-        if bytes > 0
+        if let &Ok(PartitionRead { bytes: bytes @ 1.., offsets, .. }) = read
             && let Ok(Found { id, owner }) = place.found()
         {
             let note = move |owner: &Rc<Shard>| {
                 if let Some(partition) = owner.replicas.find(id) {
-                    add(&partition.traffic.unsent, bytes);
+                    partition.traffic.take_back(bytes as u64, offsets);
                 }
             };
             shard.mail.send(owner, Box::new(note)).await;

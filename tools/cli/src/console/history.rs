@@ -1,10 +1,11 @@
-//! The traffic of topics and partitions over time, from samples of their end offsets.
+//! The traffic of topics and partitions over time, from samples of their end offsets and of the brokers' counters.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use flowstone_wire::Uuid;
+use flowstone_wire::traffic::{TopicTraffic, Traffic};
 
 use crate::client::{Cluster, Topic};
 use crate::commands::partitions::Place;
@@ -21,18 +22,45 @@ const PARTITION_POINTS_MAX: usize = 30;
 /// A topic without a sample for this time is forgotten.
 const KEPT_MS: i64 = 3_600_000;
 
-/// Records a second, by the time in milliseconds since 1970.
+/// Records or bytes a second, by the time in milliseconds since 1970.
 pub type Rates = Vec<(i64, f32)>;
+
+/// What a rate counts. The end offsets give the first. The others need the counters of Flowstone brokers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Measure {
+    RecordsIn,
+    BytesIn,
+    RecordsOut,
+    BytesOut,
+}
+
+/// The measures that brokers count, each with its counter.
+const COUNTED: [(Measure, Counter); 3] = [
+    (Measure::BytesIn, |it| it.bytes_in),
+    (Measure::RecordsOut, |it| it.offsets_out),
+    (Measure::BytesOut, |it| it.bytes_out),
+];
+type Counter = fn(&TopicTraffic) -> i64;
 
 /// All users share it. A page takes from it only the topics that its user may describe.
 #[derive(Default)]
-pub struct History(Mutex<HashMap<(String, Uuid), Track>>);
+pub struct History {
+    tracks: Mutex<HashMap<(String, Uuid), Track>>,
+    counters: Mutex<Counters>,
+}
 
 #[derive(Default)]
 struct Track {
     sampled_ms: i64,
-    rates: VecDeque<(i64, f32)>,
+    rates: BTreeMap<Measure, VecDeque<(i64, f32)>>,
     partitions: BTreeMap<i32, PartitionTrack>,
+}
+
+/// The last sample of the brokers' counters.
+#[derive(Default)]
+struct Counters {
+    sampled_ms: i64,
+    brokers: BTreeMap<i32, Traffic>,
 }
 
 struct PartitionTrack {
@@ -51,7 +79,7 @@ impl History {
     ) -> BTreeMap<Place, i64> {
         let ends = survey::offsets(cluster, serving, &is_wanted, survey::END);
         let now = now_ms();
-        let mut tracks = self.0.lock().expect("no panic");
+        let mut tracks = self.tracks.lock().expect("no panic");
         for topic in cluster.topics().values().filter(|topic| is_wanted(&topic.name)) {
             let own = ends.range((topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX));
             tracks
@@ -63,16 +91,37 @@ impl History {
         ends
     }
 
+    /// Notes the brokers' counters for the topics that have a sample of their end offsets. Returns whether the brokers tell them
+    /// to this user.
+    pub fn sample_counters(&self, cluster: &mut Cluster, serving: &[i32]) -> bool {
+        let Some(brokers) = survey::traffic(cluster, serving) else { return false };
+        let now = now_ms();
+        let Some(rates) = self.counters.lock().expect("no panic").note(now, brokers) else {
+            return true;
+        };
+        for ((_, topic_id), track) in self.tracks.lock().expect("no panic").iter_mut() {
+            for (measure, _) in COUNTED {
+                let rate = rates.get(&(*topic_id, measure)).copied().unwrap_or(0.0);
+                push(track.rates.entry(measure).or_default(), (now, rate), TOPIC_POINTS_MAX);
+            }
+        }
+        true
+    }
+
     /// The sum of these topics.
-    pub fn of_topics<'a>(&self, topics: impl IntoIterator<Item = &'a Topic>) -> Rates {
-        let tracks = self.0.lock().expect("no panic");
+    pub fn of_topics<'a>(
+        &self,
+        measure: Measure,
+        topics: impl IntoIterator<Item = &'a Topic>,
+    ) -> Rates {
+        let tracks = self.tracks.lock().expect("no panic");
         let tracks: Vec<&Track> =
             topics.into_iter().filter_map(|it| tracks.get(&key(it))).collect();
         // The page of one topic adds samples that the other topics lack, so a rate holds until the next one.
         let mut steps: BTreeMap<i64, f64> = BTreeMap::new();
         for track in tracks {
             let mut before = 0.0;
-            for (at, rate) in &track.rates {
+            for (at, rate) in track.rates.get(&measure).into_iter().flatten() {
                 *steps.entry(*at).or_default() += f64::from(*rate) - before;
                 before = f64::from(*rate);
             }
@@ -86,7 +135,7 @@ impl History {
 
     /// One partition.
     pub fn of_partition(&self, topic: &Topic, index: i32) -> Rates {
-        let tracks = self.0.lock().expect("no panic");
+        let tracks = self.tracks.lock().expect("no panic");
         let track = tracks.get(&key(topic)).and_then(|track| track.partitions.get(&index));
         track.map(|track| track.rates.iter().copied().collect()).unwrap_or_default()
     }
@@ -116,8 +165,39 @@ impl Track {
             }
         }
         if std::mem::replace(&mut self.sampled_ms, now) > 0 {
-            push(&mut self.rates, (now, sum), TOPIC_POINTS_MAX);
+            push(self.rates.entry(Measure::RecordsIn).or_default(), (now, sum), TOPIC_POINTS_MAX);
         }
+    }
+}
+
+impl Counters {
+    /// Returns the rates of the topics since the last sample. `None` for the first sample, and for one that comes too early.
+    fn note(
+        &mut self,
+        now: i64,
+        brokers: BTreeMap<i32, Traffic>,
+    ) -> Option<HashMap<(Uuid, Measure), f32>> {
+        let ms = now - self.sampled_ms;
+        if ms < GAP_MIN.as_millis() as i64 {
+            return None;
+        }
+        let before = std::mem::replace(self, Self { sampled_ms: now, brokers });
+        let mut rates = HashMap::new();
+        for (id, traffic) in &self.brokers {
+            // The counters of a broker that missed the last sample cover a longer time.
+            let Some(earlier) = before.brokers.get(id) else { continue };
+            let earlier: HashMap<_, _> =
+                earlier.topics.iter().map(|it| (it.topic_id, it)).collect();
+            for topic in &traffic.topics {
+                for (measure, counter) in COUNTED {
+                    let first = earlier.get(&topic.topic_id).map_or(0, |it| counter(it));
+                    let growth = counter(topic).saturating_sub(first).max(0);
+                    *rates.entry((topic.topic_id, measure)).or_default() +=
+                        growth as f32 * 1000.0 / ms as f32;
+                }
+            }
+        }
+        (before.sampled_ms > 0).then_some(rates)
     }
 }
 
@@ -139,8 +219,29 @@ mod tests {
         track.note(10_500, [(0, 900), (1, 900)].into_iter());
         track.note(20_000, [(0, 600)].into_iter());
         track.note(30_000, [(0, 600), (1, 900)].into_iter());
-        assert_eq!(track.rates, [(20_000, 10.0), (30_000, 10.0)]);
+        assert_eq!(track.rates[&Measure::RecordsIn], [(20_000, 10.0), (30_000, 10.0)]);
         (4..500).for_each(|at| track.note(at * 10_000, [(0, 600)].into_iter()));
-        assert_eq!((track.rates.len(), track.partitions[&0].rates.len()), (360, 30));
+        assert_eq!(track.rates[&Measure::RecordsIn].len(), 360);
+        assert_eq!(track.partitions[&0].rates.len(), 30);
+    }
+
+    #[test]
+    fn a_broker_that_restarts_or_returns_makes_no_peak() {
+        const TOPIC: Uuid = Uuid(7);
+        let mut counters = Counters::default();
+        let mut rate = |seconds: i64, brokers: &[(i32, i64)]| {
+            let traffic = |&(id, bytes_in): &(i32, i64)| {
+                let topic = TopicTraffic { topic_id: TOPIC, bytes_in, ..TopicTraffic::default() };
+                (id, Traffic { topics: vec![topic], ..Traffic::default() })
+            };
+            let rates = counters.note(seconds * 1000, brokers.iter().map(traffic).collect())?;
+            Some(rates[&(TOPIC, Measure::BytesIn)])
+        };
+        assert_eq!(rate(10, &[(1, 5000), (2, 9000)]), None);
+        assert_eq!(rate(11, &[(1, 5010), (2, 9020)]), None);
+        assert_eq!(rate(20, &[(1, 5100), (2, 9200)]), Some(30.0));
+        assert_eq!(rate(30, &[(1, 5200)]), Some(10.0));
+        assert_eq!(rate(40, &[(1, 5300), (2, 90_000)]), Some(10.0));
+        assert_eq!(rate(50, &[(1, 5400), (2, 50)]), Some(10.0));
     }
 }

@@ -150,6 +150,7 @@ impl Site<'_> {
         {
             if let Ok((mut cluster, serving)) = self.brokers.connect(self.common, &security) {
                 self.history.sample(&mut cluster, &serving, |_| true);
+                self.history.sample_counters(&mut cluster, &serving);
             }
             thread::sleep(pause);
         }

@@ -64,6 +64,24 @@ def test_pages_show_lag_in_time_and_markup_as_text(marked):
     assert get(f"{url}other")[0] == 404
 
 
+@pytest.mark.skipif(chosen() is Kafka, reason="Apache Kafka does not tell its counters")
+def test_the_first_page_shows_the_traffic_and_the_busiest_topics(new_broker):
+    flowstone = Command(new_broker().start().bootstrap, "--timeout", "120s")
+    for topic in ("idle", "written", "read"):
+        flowstone(f"topics create {topic}")
+    assert flowstone.run("produce read", ("x" * 10_000 + "\n") * 100).returncode == 0
+
+    def busiest():
+        assert flowstone.run("produce written", "a\n").returncode == 0
+        assert flowstone.run("consume read --from beginning -n 100").returncode == 0
+        rows = re.findall(r'<td><a href="topic\?name=(\w+)">\w+</a></td>((?:<td class="n">[^<]*</td>){4})', get(url)[1])
+        has_traffic = [(topic, [it not in ("0/s", "0 B/s", "\u2013") for it in re.findall(r'"n">([^<]*)', cells)]) for topic, cells in rows]
+        return has_traffic == [("read", [False, False, True, True]), ("written", [True, True, False, False])]
+
+    with console(flowstone) as url:
+        until(busiest)
+
+
 def test_a_topic_has_a_search_and_effective_configs(marked):
     url, topic, _ = marked
     for query, count in {f"key={quote(MARKUP)}": 3, "key=script": 0, "text=Script": 0, "from=-150m": 2, "from=-150m&until=-90m": 1, "from=-1m": 0}.items():

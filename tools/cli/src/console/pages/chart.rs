@@ -22,22 +22,28 @@ pub fn line(rates: &[(i64, f32)]) -> Markup {
     });
     let points = points.collect::<Vec<_>>().join(" ");
     html! {
-        svg viewBox={ "0 0 " (SIZE) " " (SIZE) } preserveAspectRatio="none" role="img" aria-label="Records a second over time" {
+        svg viewBox={ "0 0 " (SIZE) " " (SIZE) } preserveAspectRatio="none" role="img" aria-label="The rate over time" {
             polygon points={ "0," (SIZE) " " (points) " " (SIZE) "," (SIZE) } {}
             polyline points=(points) {}
         }
     }
 }
 
-/// The line with its scales.
+/// Records a second, with the scales.
 pub fn large(rates: &[(i64, f32)]) -> Markup {
+    scaled(&html! { "Records a second" }, rates, rate)
+}
+
+/// The line with its scales. `text` writes a rate.
+pub fn scaled(title: &Markup, rates: &[(i64, f32)], text: fn(f32) -> String) -> Markup {
     html! {
         figure {
             @if let [(first, _), .., (last, _)] = *rates {
-                figcaption { span { "Records a second" } span { "peak " (rate(peak(rates))) } }
+                figcaption { span { (title) } span { "peak " (text(peak(rates))) } }
                 (line(rates))
                 figcaption { span { (span((last - first) / 1000)) " ago" } span { "now" } }
             } @else {
+                figcaption { span { (title) } }
                 figcaption { "The traffic appears after a few samples. Load the page again." }
             }
         }

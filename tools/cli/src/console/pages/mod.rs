@@ -14,6 +14,7 @@ mod schemas;
 mod search;
 mod times;
 mod topics;
+mod traffic;
 
 use std::time::Duration;
 

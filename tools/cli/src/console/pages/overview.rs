@@ -1,4 +1,4 @@
-//! The first page: what is broken, then the nodes and the quorum.
+//! The first page: what is broken, the traffic, and then the nodes and the quorum.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use flowstone_health::quorum::SILENCE_MS_MAX;
 use maud::{Markup, html};
 
 use super::parts::{UNKNOWN, advice, badge, bytes, count, known, link, span, tile};
-use super::{View, chart, times};
+use super::{View, times, traffic};
 use crate::client::Partition;
 use crate::doctor::{self, Broker, ClusterFacts, Disk, Quorum};
 use crate::failure::Failure;
@@ -20,8 +20,6 @@ const GROUPS_TIME_MAX: Duration = Duration::from_millis(500);
 pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
     let mut facts = doctor::ask(&mut view.cluster, GROUPS_TIME_MAX)?;
     facts.topics.sort_by_key(|it| it.internal); // A finding names only the first few partitions.
-    view.history.sample(&mut view.cluster, &view.serving, |_| true);
-    let rates = view.history.of_topics(view.cluster.topics().values().filter(|it| !it.internal));
     let findings = doctor::diagnose_cluster(&facts);
     let (good, bad): (Vec<&Finding>, Vec<_>) =
         findings.iter().partition(|it| it.state == State::Good);
@@ -36,6 +34,7 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
             }
         }
         (tiles(&facts))
+        (traffic::section(view))
         h2 { "Brokers" }
         (brokers(&facts))
         @if let Some(quorum) = facts.quorum.as_ref().filter(|it| it.leader >= 0) {
@@ -43,8 +42,6 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
             (voters(&facts, quorum))
         }
         (times::sections(&facts))
-        h2 { "Traffic" }
-        (chart::large(&rates))
         details {
             summary { "Checks that pass: " (good.len()) }
             ul { @for it in good { li { (it.check) ": " (it.found) } } }

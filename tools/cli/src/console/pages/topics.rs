@@ -9,6 +9,7 @@ use super::parts::{badge, bytes, count, filter, known, link, paged, tile};
 use super::{View, chart};
 use crate::client::{Partition, Topic};
 use crate::commands::partitions::Place;
+use crate::console::history::Measure;
 use crate::failure::Failure;
 use crate::survey;
 
@@ -84,7 +85,7 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
         table {
             tr { th { "Topic" } th { "State" } th.n { "Partitions" } th.n { "Replicas" } (size_headers(&remote)) th.n { "Records a second" } th {} }
             @for topic in shown {
-                @let rates = view.history.of_topics([*topic]);
+                @let rates = view.history.of_topics(Measure::RecordsIn, [*topic]);
                 tr {
                     td { a href=(link("topic", &[("name", &topic.name)])) { (topic.name) } }
                     td { (Health::of_topic(topic).badge()) }
@@ -110,7 +111,7 @@ pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
     let starts = survey::offsets(&mut view.cluster, &view.serving, is_it, survey::START);
     let remote = remote_sizes(view, is_it);
     let sizes = sizes(view);
-    let rates = view.history.of_topics([&topic]);
+    let rates = view.history.of_topics(Measure::RecordsIn, [&topic]);
     let mut partitions: Vec<&Partition> = topic.partitions.iter().collect();
     partitions.sort_by_key(|it| Reverse(Health::of(it)));
     let (shown, pages) = paged(view, &partitions);
