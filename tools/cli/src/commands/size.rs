@@ -2,20 +2,24 @@
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde_json::json;
 
 use crate::Common;
 use crate::failure::Failure;
 use crate::output::{Table, bytes_text, print_json, say};
-use crate::size::{Hardware, Workload, assumptions, capacity, size};
+use crate::size::{
+    Hardware, LARGE_BATCH_BYTES, Remedies, Workload, assumptions, capacity, remedies_for_flushing,
+    size,
+};
 use crate::units;
 
 const EXAMPLES: &str = "\
 Examples:
   flowstone size --write 100MB --retention 7d
   flowstone size --write 100MB --retention 180d --local-retention 1d
-  flowstone size --write 20MB --retention 30d --readers 5 --partitions 2000 --disks 2 --disk-bytes 3.84TB";
+  flowstone size --write 20MB --retention 30d --readers 5 --partitions 2000 --disks 2 --disk-bytes 3.84TB
+  flowstone size --write 50MB --retention 1d --disks 1 --disk-write 125MB --disk-iops 3000 --no-encryption";
 
 /// Estimate the nodes, cores and disks that a workload needs.
 #[derive(Args, Debug)]
@@ -42,6 +46,9 @@ pub struct Size {
     /// Bytes of a batch, as producers send it
     #[arg(long, value_name = "BYTES", default_value = "16KiB", value_parser = positive_bytes)]
     batch_bytes: u64,
+    /// The topics' flowstone.durability
+    #[arg(long, value_name = "MODE", value_enum, default_value_t = Durability::Flushed)]
+    durability: Durability,
     /// Cores of a node
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
     cores: u32,
@@ -54,9 +61,22 @@ pub struct Size {
     /// Bytes a second that a data disk writes for hours
     #[arg(long, value_name = "BYTES", default_value = "500MB", value_parser = positive_bytes)]
     disk_write: u64,
+    /// Flushed writes a second that a data disk takes, such as the quota of a cloud volume
+    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    disk_iops: u32,
+    /// The node does not encrypt its data disks with LUKS
+    #[arg(long)]
+    no_encryption: bool,
     /// Gigabits a second of a node's network
     #[arg(long, value_name = "N", default_value_t = 25, value_parser = clap::value_parser!(u32).range(1..))]
     network_gbit: u32,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+enum Durability {
+    Flushed,
+    Written,
+    Memory,
 }
 
 fn positive_bytes(text: &str) -> Result<u64, String> {
@@ -84,6 +104,7 @@ impl Size {
             replicas: self.replicas,
             partitions: self.partitions,
             batch_bytes: self.batch_bytes as f64,
+            is_flushed: self.durability == Durability::Flushed,
         };
         if self.retention < Duration::from_hours(1) {
             let seconds = self.retention.as_secs();
@@ -96,10 +117,14 @@ impl Size {
             disks: self.disks,
             disk_bytes: self.disk_bytes as f64,
             disk_write_rate: self.disk_write as f64,
+            disk_iops: f64::from(self.disk_iops),
+            is_encrypted: !self.no_encryption,
             network_gbit: f64::from(self.network_gbit),
         };
         let (nodes, needs) = size(&workload, &node);
         let (node_write, first_limit) = capacity(&workload, &node);
+        let remedies = remedies_for_flushing(&workload, &node);
+        let assumptions = assumptions(&workload, &node);
         let mut table = Table::new(&["resource", "needed", "of_a_node", "unit"]);
         let rounded = |value: f64| json!((value * 100.0).round() / 100.0);
         for need in needs {
@@ -111,9 +136,11 @@ impl Size {
             ]);
         }
         if common.json {
-            let mut all = json!({"nodes": nodes, "needs": table.to_json(), "assumptions": assumptions(&node)});
+            let mut all =
+                json!({"nodes": nodes, "needs": table.to_json(), "assumptions": assumptions});
             all["node_write_estimate"] = json!(node_write as u64);
             all["first_limit"] = json!(first_limit);
+            all["flushing_is_the_limit"] = json!(remedies.is_some());
             if let Some(bytes) = remote_bytes {
                 all["remote_bytes"] = json!(bytes as u64);
             }
@@ -134,12 +161,27 @@ impl Size {
             "\nOne such node should carry {}/s from producers. This is an estimate. First limit: {first_limit}.",
             bytes_text(node_write)
         ))?;
+        if let Some(remedies) = remedies {
+            say(remedies_text(&remedies))?;
+        }
         if let Some(bytes) = remote_bytes {
             say(format!(
                 "\nTiered storage holds {}. While it is down, the disks must take all new records.",
                 bytes_text(bytes)
             ))?;
         }
-        Ok(say(format!("\nAssumed:\n  {}", assumptions(&node).join("\n  ")))?)
+        Ok(say(format!("\nAssumed:\n  {}", assumptions.join("\n  ")))?)
     }
+}
+
+fn remedies_text(remedies: &Remedies) -> String {
+    let kib = LARGE_BATCH_BYTES / 1024.0;
+    let [larger_batches, another_disk, written] =
+        [remedies.larger_batches, remedies.another_disk, remedies.written].map(bytes_text);
+    format!(
+        "\nFlushing is the limit. One node should carry
+  {larger_batches}/s with batches of {kib} KiB: raise the producers' batch.size and linger.ms;
+  {another_disk}/s with one more disk;
+  {written}/s with flowstone.durability=written, which acknowledges before the flush, as Apache Kafka does."
+    )
 }

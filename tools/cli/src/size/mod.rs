@@ -18,6 +18,8 @@ pub struct Workload {
     pub partitions: u32,
     /// Bytes of a batch.
     pub batch_bytes: f64,
+    /// Whether a record is flushed before its acknowledgement.
+    pub is_flushed: bool,
 }
 
 /// What one node has.
@@ -31,6 +33,10 @@ pub struct Hardware {
     pub disk_bytes: f64,
     /// Bytes a second that each disk writes for hours.
     pub disk_write_rate: f64,
+    /// Flushed writes a second that each disk takes.
+    pub disk_iops: f64,
+    /// Whether the kernel encrypts the disks, as with LUKS.
+    pub is_encrypted: bool,
     /// Gigabits a second of its network, in each direction.
     pub network_gbit: f64,
 }
@@ -41,19 +47,36 @@ const APPEND_SECONDS: f64 = 0.7;
 const BATCH_SECONDS: f64 = 7e-6;
 /// CPU seconds for a GB that is read, mostly from disk. A read from memory costs less.
 const READ_SECONDS: f64 = 0.25;
+/// CPU seconds for a GB that the kernel encrypts or decrypts with AES-XTS.
+const CIPHER_SECONDS: f64 = 0.4;
 /// Share of the cores that is used at the given rate. The rest is for peaks, and for the load of a node that is away.
 const CORES_USED: f64 = 0.5;
 /// Share of the disks that is filled. `flowstone host check` and the alert warn from 75 %, and ext4 keeps 5 % for itself.
 const DISK_USED: f64 = 0.65;
-/// Bytes written to a disk for each byte appended: the journal and the segment.
-const WRITES: f64 = 2.0;
+/// Bytes written to a disk for a byte that takes the journal: there, and in its segment.
+const JOURNALED_WRITES: f64 = 2.0;
+/// The bytes that a flush of a segment writes beside its batch: a partial page, and the file system's metadata.
+const FLUSH_BYTES: f64 = 8192.0;
 /// Share of the network that is used at the given rate. The rest is for peaks, and for replicas that catch up.
 const NETWORK_USED: f64 = 0.5;
 /// Copies of partitions on one node.
 const PARTITIONS_MAX: f64 = 10_000.0;
 
+/// How much of a disk's bandwidth an appended byte takes.
+///
+/// A flushed batch takes the cheaper of two routes. The journal writes it twice. Its own flush costs some bytes, and one request.
+fn writes_per_byte(workload: &Workload, node: &Hardware) -> f64 {
+    if !workload.is_flushed {
+        return 1.0;
+    }
+    let request_bytes = node.disk_write_rate / node.disk_iops;
+    let own_flush = (workload.batch_bytes + FLUSH_BYTES).max(request_bytes) / workload.batch_bytes;
+    own_flush.min(JOURNALED_WRITES)
+}
+
 /// What the figures rest on, for people.
-pub fn assumptions(node: &Hardware) -> [String; 7] {
+pub fn assumptions(workload: &Workload, node: &Hardware) -> [String; 8] {
+    let writes = writes_per_byte(workload, node);
     [
         format!(
             "CPU: {APPEND_SECONDS} s a GB written and {:.0} us a batch, {READ_SECONDS} s a GB read; half of each core is free for peaks",
@@ -64,8 +87,9 @@ pub fn assumptions(node: &Hardware) -> [String; 7] {
             DISK_USED * 100.0
         ),
         format!(
-            "disk writes: each byte twice (journal and segment), {:.0} MB/s for each disk",
-            node.disk_write_rate / 1e6
+            "disk writes: {writes:.2} bytes for each byte; {:.0} MB/s and {:.0} flushed writes a second for each disk",
+            node.disk_write_rate / 1e6,
+            node.disk_iops
         ),
         format!(
             "network: the larger of received and sent bytes, with replication; used to {:.0} %",
@@ -75,8 +99,17 @@ pub fn assumptions(node: &Hardware) -> [String; 7] {
         "many cores: each adds as much as the first, which needs many partitions and connections"
             .to_owned(),
         "measured on a virtual machine with AMD EPYC: `flowstone bench` measures yours".to_owned(),
+        if node.is_encrypted {
+            format!(
+                "encrypted disks: {CIPHER_SECONDS} s of CPU time for each GB that is written to a disk or read by a consumer"
+            )
+        } else {
+            "no encryption of the disks".to_owned()
+        },
     ]
 }
+
+const DISK_WRITES: &str = "disk writes";
 
 /// One thing that a node has too little of, sooner or later.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -98,9 +131,15 @@ pub fn size(workload: &Workload, node: &Hardware) -> (u32, [Need; 5]) {
     let appended = workload.write_rate * copies;
     // Followers read each record once from its leader.
     let read = workload.write_rate * (workload.readers + copies - 1.0);
+    let written = appended * writes_per_byte(workload, node);
+    // A disk with room journals more than one at its limit. Followers read from memory.
+    let encrypted = appended * if workload.is_flushed { JOURNALED_WRITES } else { 1.0 };
+    let decrypted = workload.write_rate * workload.readers;
+    let ciphered = if node.is_encrypted { encrypted + decrypted } else { 0.0 };
     let cores = appended / GB * APPEND_SECONDS
         + appended / workload.batch_bytes * BATCH_SECONDS
-        + read / GB * READ_SECONDS;
+        + read / GB * READ_SECONDS
+        + ciphered / GB * CIPHER_SECONDS;
     let disks = f64::from(node.disks);
     let need = |resource, unit, total, of_a_node| Need { resource, unit, total, of_a_node };
     let needs = [
@@ -111,7 +150,7 @@ pub fn size(workload: &Workload, node: &Hardware) -> (u32, [Need; 5]) {
             appended * workload.retention / 1e12,
             disks * node.disk_bytes * DISK_USED / 1e12,
         ),
-        need("disk writes", "MB/s", appended * WRITES / 1e6, disks * node.disk_write_rate / 1e6),
+        need(DISK_WRITES, "MB/s", written / 1e6, disks * node.disk_write_rate / 1e6),
         need("partitions", "", f64::from(workload.partitions) * copies, PARTITIONS_MAX),
         need("network", "Gbit/s", appended.max(read) * 8.0 / GB, node.network_gbit * NETWORK_USED),
     ];
@@ -127,6 +166,37 @@ pub fn capacity(workload: &Workload, node: &Hardware) -> (f64, &'static str) {
     rates.min_by(|one, other| one.0.total_cmp(&other.0)).expect("there are needs")
 }
 
+/// The size of the batches in [`Remedies::larger_batches`].
+pub const LARGE_BATCH_BYTES: f64 = 262_144.0;
+/// Flushing counts as the limit if a node would carry so many times as much without it.
+const NOTABLE_GAIN: f64 = 1.2;
+
+/// The bytes a second that one node should carry after each of three changes.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Remedies {
+    /// With batches of [`LARGE_BATCH_BYTES`].
+    pub larger_batches: f64,
+    /// With one more disk.
+    pub another_disk: f64,
+    /// With `flowstone.durability=written`.
+    pub written: f64,
+}
+
+/// What would help, if flushing limits a node.
+pub fn remedies_for_flushing(workload: &Workload, node: &Hardware) -> Option<Remedies> {
+    let (rate, limit) = capacity(workload, node);
+    let remedies = Remedies {
+        larger_batches: capacity(&Workload { batch_bytes: LARGE_BATCH_BYTES, ..*workload }, node).0,
+        another_disk: capacity(
+            workload,
+            &Hardware { disks: node.disks.saturating_add(1), ..*node },
+        )
+        .0,
+        written: capacity(&Workload { is_flushed: false, ..*workload }, node).0,
+    };
+    (limit == DISK_WRITES && remedies.written >= rate * NOTABLE_GAIN).then_some(remedies)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,12 +208,15 @@ mod tests {
         replicas: 1,
         partitions: 100,
         batch_bytes: 16_384.0,
+        is_flushed: true,
     };
     const NODE: Hardware = Hardware {
         cores: 16,
         disks: 4,
         disk_bytes: 7.68e12,
         disk_write_rate: 5e8,
+        disk_iops: 10_000.0,
+        is_encrypted: false,
         network_gbit: 25.0,
     };
 
@@ -175,11 +248,49 @@ mod tests {
     }
 
     #[test]
+    fn encryption_costs_a_flushed_byte_twice_and_a_read_byte_once() {
+        let encrypted = Hardware { is_encrypted: true, ..NODE };
+        let gigabytes = |workload: Workload| {
+            let cores = |node| size(&workload, node).1[0].total;
+            (cores(&encrypted) - cores(&NODE)) / CIPHER_SECONDS
+        };
+        assert!((gigabytes(WORKLOAD) - 0.4).abs() < 1e-9);
+        assert!((gigabytes(Workload { is_flushed: false, ..WORKLOAD }) - 0.3).abs() < 1e-9);
+    }
+
+    #[test]
+    fn flushing_is_the_limit_of_small_batches_on_a_cloud_volume() {
+        let volume = Hardware { disks: 1, disk_write_rate: 125e6, disk_iops: 3000.0, ..NODE };
+        let brief = Workload { retention: 3600.0, ..WORKLOAD };
+        let remedies = remedies_for_flushing(&brief, &volume).unwrap();
+        let rates = [
+            capacity(&brief, &volume).0,
+            remedies.larger_batches,
+            remedies.another_disk,
+            remedies.written,
+        ];
+        assert_eq!(rates.map(|it| (it / 1e6) as u32), [62, 121, 125, 125]);
+        for other in [
+            Workload { is_flushed: false, ..brief },
+            Workload { batch_bytes: 131_072.0, ..brief },
+            Workload { retention: 7.0 * 86_400.0, ..brief },
+        ] {
+            assert_eq!(remedies_for_flushing(&other, &volume), None, "{other:?}");
+        }
+    }
+
+    #[test]
     fn a_large_server_carries_what_the_manual_says() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/install.md");
         let page = std::fs::read_to_string(page).unwrap();
-        let node =
-            Hardware { cores: 64, disks: 8, disk_write_rate: 3e9, network_gbit: 100.0, ..NODE };
+        let node = Hardware {
+            cores: 64,
+            disks: 8,
+            disk_write_rate: 3e9,
+            network_gbit: 100.0,
+            is_encrypted: true,
+            ..NODE
+        };
         for (kib, hours) in [(16, 1), (1, 1), (16, 24)] {
             let batch_bytes = f64::from(kib << 10);
             let retention = f64::from(hours * 3600);
