@@ -1,7 +1,7 @@
 //! The shard of a partition, as a function of its id.
 //!
-//! Nodes with equally many shards group their partitions alike, also if some of them keep a shard for their controller. So the fetch
-//! of a follower's shard concerns one shard of the leader.
+//! Nodes with nearly the same number of shards group their partitions alike, also if some keep a shard for their controller. So the
+//! fetch of a follower's shard concerns one shard of the leader.
 
 use core::ops::Range;
 use flowstone_types::PartitionId;
@@ -19,15 +19,27 @@ pub struct Shards {
 
 /// The one of `shards` that opens a partition's log when the broker starts.
 ///
-/// Each shard of the node has a slot, also one below `shards`. The partitions of such a slot take turns on `shards`.
+/// A slot belongs to the shard with its number. The partitions of the spare slots, whose numbers `shards` lacks, take turns on
+/// all of `shards`.
 #[inline]
 pub fn home_of(id: PartitionId, shards: &Range<usize>) -> usize {
-    let slot = slot_of(id, shards.end);
-    if slot >= shards.start {
+    let slots = slots_of_node(shards.end);
+    let slot = slot_of(id, slots);
+    if shards.contains(&slot) {
         return slot;
     }
-    let round = position_of(id) / shards.end as u64;
-    shards.start + (round % shards.len() as u64) as usize
+    let count = shards.len() as u64;
+    let spare_slots = slots as u64 - count;
+    let rank = if slot < shards.start { slot } else { slot - shards.len() };
+    let round = position_of(id) / slots as u64;
+    shards.start + ((round * spare_slots + rank as u64) % count) as usize
+}
+
+/// Rounds a node's number of shards up to a usual number of cores: any up to 8, then 10, 12, 14, 16, 20, 24, 28, 32, 40 and so on.
+#[inline]
+fn slots_of_node(shards: usize) -> usize {
+    let step = (shards.next_power_of_two() / 8).max(1);
+    shards.next_multiple_of(step)
 }
 
 /// The partitions of a topic follow each other round all slots.

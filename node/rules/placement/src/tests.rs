@@ -107,17 +107,17 @@ fn a_topics_partitions_begin_evenly_spread() {
 }
 
 #[test]
-fn a_shard_for_the_controller_moves_only_its_own_partitions_and_spreads_them() {
-    let mut counts = [0; 32];
-    for index in 0..31 * 32 {
-        let on_broker = home_of(id(index), &(0..32));
-        let on_combined_node = home_of(id(index), &(1..32));
-        assert!(on_broker == 0 || on_combined_node == on_broker, "partition {index}");
-        counts[on_combined_node] += 1;
+fn a_missing_shard_moves_only_its_own_partitions_and_spreads_them() {
+    for (full, shards) in [(32, 1..32), (32, 0..31), (32, 1..29), (24, 0..22), (2, 1..2)] {
+        let mut counts = vec![0; shards.end];
+        for index in 0..full * shards.len() {
+            let usual = home_of(id(index), &(0..full));
+            let home = home_of(id(index), &shards);
+            assert!(home == usual || !shards.contains(&usual), "partition {index} on {shards:?}");
+            counts[home] += 1;
+        }
+        assert_eq!(counts[shards.clone()], vec![full; shards.len()], "{shards:?}");
     }
-    assert_eq!(counts[0], 0);
-    assert_eq!(counts[1..], [32; 31]);
-    assert!((0..4).all(|index| home_of(id(index), &(1..2)) == 1));
 }
 
 #[test]
