@@ -2,6 +2,7 @@
 //!
 //! Its mutexes are held for a map operation, never across an await.
 
+mod after_kafka;
 mod checkpoints;
 mod partitions;
 
@@ -27,6 +28,7 @@ use crate::undelete::KeptLogs;
 use checkpoints::Checkpoints;
 use partitions::PartitionTable;
 
+pub(crate) use after_kafka::KAFKA_CHECKPOINT;
 pub(crate) use checkpoints::CheckpointOffsets;
 pub(crate) use partitions::Claim;
 pub use partitions::{FoundPartition, is_cut_allowed};
@@ -69,6 +71,7 @@ impl LogDir {
             }
         }
         let entries = fs::read_dir(&path).await.map_err(StorageError::io(Action::List, &path))?;
+        after_kafka::take_over(&path, &entries).await?;
         let has = |name: &str| entries.iter().any(|entry| entry.name == name);
         let mut marker = None;
         if has(names::CLEAN_SHUTDOWN) {

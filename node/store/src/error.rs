@@ -149,6 +149,13 @@ pub enum StorageError {
         /// Where in it.
         position: u64,
     },
+    /// Apache Kafka has run in this log directory since its journal was written. Nothing there is opened or changed.
+    #[error(
+        "Apache Kafka has run in {} since Flowstone was killed, and a replay of the journal would overwrite Kafka's records. \
+         Move the files {}* out of the directory, then restart. If Kafka has not run, delete {} instead",
+        .0.display(), flowstone_log::names::JOURNAL, crate::dir::KAFKA_CHECKPOINT
+    )]
+    JournalBeforeKafka(PathBuf),
     /// At the start, this log could not be read, and the journal has records for it. They stay there.
     #[error(
         "{0}. The newest records of this partition are still in the journal: repair the file, then restart"
@@ -215,6 +222,7 @@ impl StorageError {
             | Self::DamagedLog { .. }
             | Self::OldFormat { .. }
             | Self::DamagedJournal { .. }
+            | Self::JournalBeforeKafka(_)
             | Self::NotRedone(_)
             | Self::Missing { .. }
             | Self::Twice { .. }

@@ -10,7 +10,7 @@ use crate::common::*;
 use flowstone_log::journal::{Entry, FRAME_ALIGN_BYTES, Frame, checksum};
 use flowstone_log::names;
 use flowstone_runtime::sim::{Control, DiskFaults, DiskOperation, MachineId, World};
-use flowstone_runtime::{fs, now, sleep, wall_clock};
+use flowstone_runtime::{File, OpenOptions, fs, now, sleep, wall_clock};
 use flowstone_store::{Durability, LogConfig, LogDir, StorageError, Store, StoreConfig};
 use flowstone_types::Offset;
 
@@ -371,6 +371,34 @@ fn a_journal_whose_head_is_lost_refuses_the_directory() {
         let started = next_life(&world, machine);
         assert!(matches!(started, Err(StorageError::DamagedJournal { .. })), "{started:?}");
         assert_eq!(world.files(machine), before);
+    }
+}
+
+/// Apache Kafka creates the checkpoint of its cleaner at each start. Flowstone 0.4.0 leaves that of an earlier Kafka.
+#[test]
+fn a_journal_is_not_replayed_after_a_start_of_kafka() {
+    for is_kafka_later in [true, false] {
+        let world = World::new(3);
+        let machine = world.machine("node");
+        let checkpoint = Path::new(DATA).join("cleaner-offset-checkpoint");
+        killed(&world, machine);
+        world.set_wall_clock_skew(machine, if is_kafka_later { 60_000 } else { -60_000 });
+        let path = checkpoint.clone();
+        world.boot(machine, 1, move |_| {
+            let path = path.clone();
+            let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
+            async move { drop(File::open(&path, options).await.unwrap()) }
+        });
+        world.run_for(Duration::from_secs(1));
+        let before = world.files(machine);
+        let started = next_life(&world, machine);
+        if is_kafka_later {
+            assert!(matches!(started, Err(StorageError::JournalBeforeKafka(_))), "{started:?}");
+            assert_eq!(world.files(machine), before);
+        } else {
+            assert!(started.unwrap().iter().all(|end| *end.as_ref().unwrap() > 0));
+            assert!(!world.files(machine).contains_key(&checkpoint));
+        }
     }
 }
 
