@@ -77,7 +77,8 @@ pub struct Format {
     // No value parser: clap would repeat a wrong value, with its password.
     #[arg(short = 'S', long, value_name = "CREDENTIAL")]
     add_scram: Vec<String>,
-    /// The same with the users of a file, so that no password is on the command line. Each line is USER=PASSWORD
+    /// The same with the users of a properties file, so that no password is on the command line. Each line is USER=PASSWORD,
+    /// without quotes. Write a backslash twice
     #[arg(long, value_name = "FILE")]
     scram_users: Option<PathBuf>,
     /// Whether this process becomes the node, so that its user must keep the directories.

@@ -1,12 +1,13 @@
 //! `flowstone users`: the SCRAM credentials of a cluster (KIP-554). The password never leaves this process.
 
 use std::fs;
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Read};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use flowstone_config::properties;
 use flowstone_tls::scram::{Mechanism, nonce};
 use flowstone_wire::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
@@ -30,7 +31,7 @@ Examples:
   flowstone users set billing --password-file billing.secret
   printf %s \"$PASSWORD\" | flowstone users set billing --mechanism SCRAM-SHA-256
 
-The password is read from standard input unless --password-file is given. A line end after it is ignored.
+The password is read from standard input unless --password-file is given. A byte order mark and a line end are ignored.
 Open connections stay authenticated. `flowstone acls add` gives the user permissions.";
 const DELETE_EXAMPLES: &str = "\
 Examples:
@@ -197,17 +198,34 @@ fn table(credentials: &[Credential]) -> Table {
 
 /// No option takes the password itself: other users of the host can read a command line.
 fn password(file: Option<&Path>) -> Result<String, Failure> {
-    let text = match file {
-        Some(path) => fs::read_to_string(path).map_err(|why| format!("{}: {why}", path.display())),
+    let bytes = match file {
+        Some(path) => fs::read(path).map_err(|why| format!("{}: {why}", path.display())),
         None if io::stdin().is_terminal() => {
             Err("give the password with --password-file, or through a pipe".to_owned())
         }
-        None => io::read_to_string(io::stdin()).map_err(|why| format!("standard input: {why}")),
+        None => read_input().map_err(|why| format!("standard input: {why}")),
     };
-    match text.map_err(Failure::Usage)?.lines().collect::<Vec<_>>()[..] {
-        [password] if !password.is_empty() => Ok(password.to_owned()),
-        _ => Err(Failure::Usage("the password must be one line, and not empty".to_owned())),
+    bytes.and_then(|bytes| password_in(&bytes)).map_err(Failure::Usage)
+}
+
+fn read_input() -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    io::stdin().read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// The one line of a file, without a byte order mark and a line end.
+fn password_in(bytes: &[u8]) -> Result<String, String> {
+    let is_utf_16 = matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
+    if !is_utf_16 && (str::from_utf8(bytes).is_err() || bytes.contains(&0)) {
+        return Err("the password is not in UTF-8".to_owned());
     }
+    let text = properties::decode(bytes);
+    let password = text.trim_end_matches(['\r', '\n']);
+    if password.is_empty() || password.contains(['\r', '\n']) {
+        return Err("the password must be one line, and not empty".to_owned());
+    }
+    Ok(password.to_owned())
 }
 
 fn mechanism(name: &str) -> Result<i8, String> {
@@ -217,4 +235,16 @@ fn mechanism(name: &str) -> Result<i8, String> {
 
 fn numbered(number: i8) -> Option<Mechanism> {
     MECHANISMS.iter().find(|(_, known)| *known == number).map(|(mechanism, _)| *mechanism)
+}
+
+#[test]
+fn a_password_is_the_same_in_each_encoding_and_with_each_line_end() {
+    let utf_16 = b"\xff\xfe\\\0\xe4\0\r\0\n\0";
+    for file in ["\\\u{e4}", "\\\u{e4}\r", "\u{feff}\\\u{e4}\r\n"].map(str::as_bytes) {
+        assert_eq!(password_in(file).as_deref(), Ok("\\\u{e4}"));
+    }
+    assert_eq!(password_in(utf_16).as_deref(), Ok("\\\u{e4}"));
+    for file in [&b"\xef\xbb\xbf\n"[..], b"a\rb", b"a\nb", b"\xe4", b"a\0b\0"] {
+        assert!(password_in(file).is_err(), "{file:?}");
+    }
 }
