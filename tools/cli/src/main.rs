@@ -15,6 +15,7 @@ mod doctor;
 mod drill;
 mod finding;
 mod host;
+mod migration;
 mod size;
 mod survey;
 mod tiered;
@@ -131,6 +132,9 @@ enum Command {
     /// Copy topics to another cluster, and fail over to it
     #[command(subcommand)]
     Mirror(commands::mirror::Mirror),
+    /// Check whether Flowstone can replace Apache Kafka on a node
+    #[command(subcommand)]
+    Migration(migration::Migration),
     /// Back up topics to a directory or to S3, and restore them
     #[command(subcommand)]
     Backup(backup::Backup),
@@ -243,6 +247,7 @@ fn main() -> ExitCode {
         Command::Profiles(profiles) => profiles.run(&common),
         Command::Console(console) => console.run(&common),
         Command::Mirror(mirror) => mirror.run(&common),
+        Command::Migration(migration) => migration.run(&common),
         Command::Backup(backup) => backup.run(&common),
         Command::Tiered(tiered) => tiered.run(&common),
         Command::Log(log) => log.run(&common),

@@ -243,7 +243,7 @@ fn time_service(root: &Root) -> Finding {
 }
 
 /// Looks at the drives below the log directories. Without those, any drive may get the data.
-fn write_cache(root: &Root, log_dirs: &[String]) -> Finding {
+pub fn write_cache(root: &Root, log_dirs: &[String]) -> Finding {
     const CHECK: &str = "drive cache";
     let mut names = BTreeSet::new();
     let mut unknown = None;

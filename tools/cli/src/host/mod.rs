@@ -9,7 +9,7 @@ mod numa;
 mod settings;
 mod tune;
 
-pub use checks::{check, daemon_runs};
+pub use checks::{check, daemon_runs, write_cache};
 pub use flowstone_host::{Root, is_dir_encrypted};
 pub use settings::{check_io_uring, is_of_io_uring};
 pub use tune::{Change, Failed, plan, to_keep, tune, undo};
