@@ -21,6 +21,7 @@ use flowstone_base::life::Stage;
 use flowstone_base::memory_plan::{CoordinatorPercents, MemoryPlan};
 use flowstone_base::node::{Endpoint, LISTENER_SHARD, ListenerPlan, Node, Served, data_shards};
 use flowstone_config::Config;
+use flowstone_links::Names;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_replicas::store_room::StoreRoom;
 use flowstone_runtime::{
@@ -72,6 +73,7 @@ pub struct Boot {
     audit: Way,
     coordinator_memory: CoordinatorMemory,
     registry: Arc<registry::state::Shared>,
+    names: Names,
     /// Shard 0 reads them before it starts the others.
     accounts: OnceLock<Accounts>,
     /// Each shard takes its own mailboxes, once.
@@ -123,6 +125,7 @@ impl Boot {
             audit: Way::new(&config),
             coordinator_memory: CoordinatorMemory::of_node(&memory),
             registry: registry::state::Shared::new(&config),
+            names: Names::default(),
             accounts: OnceLock::new(),
             config,
             shards,
@@ -224,6 +227,8 @@ impl Boot {
         let mail = ShardMail::new(self.mailers.clone());
         let audit = self.audit.of_shard();
         let shard = Shard::new(index, node, mail, self.room.clone(), store, audit);
+        shard.security.tls.to_brokers.share_names(&self.names);
+        shard.security.tls.to_controllers.share_names(&self.names);
         let registry = Arc::clone(&self.registry);
         let broker = Broker::new(Rc::clone(&shard), self.coordinator_memory.clone(), registry);
         shard.set_services(&broker);

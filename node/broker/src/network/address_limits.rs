@@ -4,12 +4,12 @@
 //! another broker may have these in addition.
 
 use flowstone_config::Config;
-use flowstone_runtime::{offload, sleep, spawn};
+use flowstone_runtime::{sleep, spawn};
 use flowstone_types::NodeId;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::warn;
@@ -100,8 +100,6 @@ async fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(vec![address.to_canonical()]);
     }
-    let name = host.to_owned();
-    // The system's resolver blocks.
-    let found = offload(move || (name.as_str(), 0).to_socket_addrs().map(Vec::from_iter)).await?;
+    let found = flowstone_runtime::look_up(host).await?;
     Ok(found.iter().map(|found| found.ip().to_canonical()).collect())
 }

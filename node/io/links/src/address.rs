@@ -1,9 +1,6 @@
 //! The address of another node.
 
-use flowstone_runtime::offload;
 use std::fmt;
-use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 /// A host name or IP address, and a port.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -12,17 +9,6 @@ pub struct Address {
     pub host: String,
     /// The port.
     pub port: u16,
-}
-
-impl Address {
-    /// Looks up the host name. An IP address needs no lookup.
-    pub(crate) async fn look_up(&self) -> io::Result<Vec<SocketAddr>> {
-        if let Ok(ip) = self.host.parse::<IpAddr>() {
-            return Ok(vec![(ip, self.port).into()]);
-        }
-        let (host, port) = (self.host.clone(), self.port);
-        offload(move || (host.as_str(), port).to_socket_addrs().map(Iterator::collect)).await
-    }
 }
 
 impl fmt::Display for Address {

@@ -23,5 +23,6 @@ pub use error::CallError;
 pub use link::Link;
 pub use links::Links;
 pub use login::LoginError;
+pub use lookup::Names;
 pub use security::Security;
 pub use tokens::Tokens;

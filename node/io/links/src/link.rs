@@ -1,7 +1,10 @@
 //! A link to one address: opens its connection, and calls the peer.
+//!
+//! Invariant: no request is sent to an IP address after a lookup has shown that the peer's name has lost it. Another node may have
+//! that address now, and would answer for ever.
 
 use crate::connection::Open;
-use crate::lookup::Lookup;
+use crate::lookup::Name;
 use crate::{Address, CallError, LoginError, Security};
 use flowstone_client::{Error, SaslError, Software};
 use flowstone_runtime::local::{Notify, oneshot};
@@ -12,6 +15,7 @@ use flowstone_types::Instant;
 use flowstone_wire::client;
 use flowstone_wire::fetch::{FollowerRequest, LeaderResponse};
 use flowstone_wire::messages::FetchRequest;
+use futures_lite::future::or;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
@@ -29,6 +33,8 @@ const NEXT_SOCKET_AFTER: Duration = Duration::from_secs(2);
 const SOCKETS_MAX: u32 = 5;
 /// The client software name in ApiVersions.
 const SOFTWARE: &str = "flowstone";
+/// Why a connection has ended whose address the peer's name has lost.
+const MOVED: &str = "its host name has another address now";
 
 type Connection = flowstone_client::Connection<Open>;
 
@@ -44,7 +50,9 @@ struct Inner {
     changed: Notify,
     /// Attempts to open a connection so far.
     attempts: Cell<u64>,
-    lookup: Lookup,
+    name: Name,
+    /// The address of the last connection, until the next attempt.
+    worked: Cell<Option<SocketAddr>>,
     is_refused: Cell<bool>,
 }
 
@@ -53,21 +61,28 @@ enum State {
     Closed(Option<String>),
     /// This attempt opens one.
     Opening(u64),
+    Open(Opened),
+}
+
+struct Opened {
+    connection: Rc<Connection>,
+    address: SocketAddr,
     /// It is used until its login is about to expire. Calls that wait on it then still get their answers.
-    Open(Rc<Connection>, Instant),
+    until: Instant,
 }
 
 impl Link {
     /// A link to `to`. `client_id` is the client id of its requests.
     pub fn new(to: Address, client_id: impl Into<String>, security: &Security) -> Self {
         Self(Rc::new(Inner {
+            name: security.name(&to.host),
             to,
             client_id: client_id.into(),
             security: security.clone(),
             state: RefCell::new(State::Closed(None)),
             changed: Notify::new(),
             attempts: Cell::new(0),
-            lookup: Lookup::default(),
+            worked: Cell::new(None),
             is_refused: Cell::new(false),
         }))
     }
@@ -162,7 +177,7 @@ impl Link {
     /// Waits until the open connection has ended. If there is none, it waits for ever.
     pub async fn lost(&self) {
         let open = match &*self.0.state.borrow() {
-            State::Open(open, ..) => Some(open.socket().over()),
+            State::Open(open) => Some(open.connection.socket().over()),
             State::Closed(_) | State::Opening(_) => None,
         };
         match open {
@@ -201,18 +216,13 @@ impl Inner {
         loop {
             let changed = self.changed.notified();
             let attempt = match &*self.state.borrow() {
-                State::Open(open, until)
-                    if open.socket().ended().is_none()
-                        && (*until == Instant::NEVER || now() < *until) =>
-                {
-                    return Ok(Rc::clone(open));
-                }
+                State::Open(open) if self.may_use(open) => return Ok(Rc::clone(&open.connection)),
                 State::Closed(why) if tried => {
                     let why = why.clone().unwrap_or_else(|| "closed".to_owned());
                     return Err(CallError::Disconnected { to: self.to.clone(), why });
                 }
                 State::Opening(_) => None,
-                State::Open(..) | State::Closed(_) => Some(self.attempts.get() + 1),
+                State::Open(_) | State::Closed(_) => Some(self.attempts.get() + 1),
             };
             if let Some(attempt) = attempt {
                 self.attempts.set(attempt);
@@ -224,6 +234,14 @@ impl Inner {
         }
     }
 
+    /// Whether a connection takes another call.
+    fn may_use(&self, Opened { connection, address, until }: &Opened) -> bool {
+        if !self.name.has(*address) {
+            connection.socket().close(MOVED);
+        }
+        connection.socket().ended().is_none() && (*until == Instant::NEVER || now() < *until)
+    }
+
     /// Opens a connection, asks for the supported versions, and logs in if the peer wants that. Its result counts unless a call gave up meanwhile: the
     /// kernel may take minutes for an address that does not answer.
     fn attempt(self: Rc<Self>, attempt: u64) -> Boxed<'static, ()> {
@@ -233,7 +251,10 @@ impl Inner {
                 return;
             }
             *self.state.borrow_mut() = match opened {
-                Ok((open, until)) => State::Open(Rc::new(open), until),
+                Ok(open) => {
+                    close_when_moved(&self.name, &open);
+                    State::Open(open)
+                }
                 Err(why) => State::Closed(Some(why)),
             };
             self.changed.notify_all();
@@ -245,18 +266,24 @@ impl Inner {
         matches!(*self.state.borrow(), State::Opening(current) if current == attempt)
     }
 
-    async fn connect(&self, attempt: u64) -> Result<(Connection, Instant), String> {
-        let to = self.to.clone();
-        let address = self.lookup.address(attempt, async move { to.look_up().await }).await;
-        let address = address.map_err(|error| format!("cannot look up the host: {error}"))?;
+    async fn connect(&self, attempt: u64) -> Result<Opened, String> {
+        let addresses = self.name.addresses(self.to.port).await;
+        let addresses = addresses.map_err(|error| format!("cannot look up the host: {error}"))?;
         if !self.is_current(attempt) {
             return Err("given up during the lookup".to_owned());
         }
-        let socket = connect_in_time(address, || self.is_current(attempt)).await;
+        // Another address of the name may be silent. After a failure, the addresses take turns.
+        let worked = self.worked.take().filter(|worked| addresses.contains(worked));
+        let address = worked.unwrap_or(addresses[attempt as usize % addresses.len()]);
+        let moved = async {
+            self.name.lost(address).await;
+            Err(io::Error::other(MOVED))
+        };
+        let socket = or(connect_in_time(address, || self.is_current(attempt)), moved).await;
         let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         self.is_refused.set(socket.as_ref().is_err_and(is_refused));
         let socket = socket.map_err(|error| error.to_string())?;
-        self.lookup.worked(address);
+        self.worked.set(Some(address));
         let stream = self.security.secure(socket, &self.to.host).await;
         let open = Open::new(stream.map_err(|error| error.to_string())?);
         let software = Software { name: SOFTWARE, version: version::current() };
@@ -266,7 +293,7 @@ impl Inner {
             Some(account) => self.log_in(&open, &*account?).await?,
             None => Instant::NEVER,
         };
-        Ok((open, until))
+        Ok(Opened { connection: Rc::new(open), address, until })
     }
 
     /// Logs in on a new connection. Returns when another one is needed. An error says why the login failed.
@@ -292,11 +319,28 @@ impl Inner {
 
     fn close(&self, why: &str) {
         let before = self.state.replace(State::Closed(Some(why.to_owned())));
-        if let State::Open(open, ..) = before {
-            open.socket().close(why);
+        if let State::Open(open) = before {
+            open.connection.socket().close(why);
         }
         self.changed.notify_all();
     }
+}
+
+/// Checks the name of a connection while the connection is open. That does not keep it open.
+fn close_when_moved(name: &Name, open: &Opened) {
+    if name.is_fixed() {
+        return;
+    }
+    let name = name.clone();
+    let address = open.address;
+    let over = open.connection.socket().over();
+    let connection = Rc::downgrade(&open.connection);
+    spawn(async move {
+        or(over, name.lost(address)).await;
+        if let Some(connection) = connection.upgrade() {
+            connection.socket().close(MOVED); // One that has ended keeps its first reason.
+        }
+    });
 }
 
 /// The result of the first socket that gets an answer. I/O cannot be cancelled, so each socket has a task of its own. That task closes

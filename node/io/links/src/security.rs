@@ -1,5 +1,6 @@
 //! How connections to other nodes are secured.
 
+use crate::lookup::{Name, Names};
 use crate::tokens::Tokens;
 use flowstone_runtime::Connection;
 use flowstone_tls::ClientTls;
@@ -22,6 +23,7 @@ struct Inner {
     /// Who logs in on new connections. `None` if the peers have no SASL. An error says why nobody can.
     account: RefCell<Option<Result<Rc<Credentials>, String>>>,
     tokens: Tokens,
+    names: RefCell<Names>,
 }
 
 impl Security {
@@ -33,6 +35,16 @@ impl Security {
     /// From now on, this user logs in on new connections. Without one, they fail for this reason.
     pub fn log_in_as(&self, account: Result<Credentials, String>) {
         self.0.account.replace(Some(account.map(Rc::new)));
+    }
+
+    /// From now on, new links share the lookups of these names with the other shards.
+    pub fn share_names(&self, names: &Names) {
+        self.0.names.replace(names.clone());
+    }
+
+    /// The lookups of a host.
+    pub(crate) fn name(&self, host: &str) -> Name {
+        self.0.names.borrow().get(host)
     }
 
     /// Who logs in on a new connection.

@@ -68,6 +68,7 @@ pub use memory::{
 };
 pub use net::{
     Connection, Detached, Listener, Sent, SocketOptions, Traffic, Unsent, connect, host_name,
+    look_up,
 };
 pub use prefetch::prefetch;
 pub use ring::{DiskBlocking, block_on, catch_termination, end_on_any_panic, set_disks};

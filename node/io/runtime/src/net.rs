@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::ops::Add;
 use std::time::Duration;
 
@@ -35,6 +35,13 @@ pub struct SocketOptions {
 /// The name by which other hosts know this one: the whole one, if `/etc/hosts` or a name server has it.
 pub async fn host_name() -> String {
     world!(crate::offload(ring::host_name).await, "localhost".to_owned())
+}
+
+/// The addresses of a host name, with port 0. Lookups have threads of their own, so a silent name server delays only its like.
+pub async fn look_up(host: &str) -> io::Result<Vec<SocketAddr>> {
+    let name = (host.to_owned(), 0);
+    let resolve = move || name.to_socket_addrs().map(Vec::from_iter);
+    world!(ring::offload_lookup(resolve).await, crate::sim::look_up(host).await)
 }
 
 /// The recent activity of a connection.

@@ -3,7 +3,7 @@
 use super::connection::{LARGE_RECEIVES_MAX, Open, apart};
 use super::{Proxy, Url};
 use crate::Address;
-use crate::lookup::Lookup;
+use crate::lookup::Name;
 use bytes::Bytes;
 use flowstone_http::{Head, HttpError, Parser};
 use flowstone_runtime::local::Semaphore;
@@ -41,7 +41,8 @@ pub struct Server {
     silence: Duration,
     turns: Rc<Turns>,
     large_receives: Semaphore,
-    lookup: Lookup,
+    /// The host of the proxy, else that of the URL.
+    name: Name,
     /// Attempts that have failed. After each, the next address of the host is tried.
     failures: Cell<u64>,
     /// Each with the end of its last call.
@@ -58,9 +59,10 @@ impl Server {
         silence: Duration,
         idle_max: usize,
     ) -> Self {
-        let (turns, lookup, failures, idle) = Default::default();
+        let (turns, failures, idle) = Default::default();
+        let name = Name::new(&proxy.as_ref().map_or(url.address(), |it| &it.address).host);
         let large_receives = Semaphore::new(LARGE_RECEIVES_MAX);
-        Self { url, tls, proxy, silence, turns, large_receives, lookup, failures, idle, idle_max }
+        Self { url, tls, proxy, silence, turns, large_receives, name, failures, idle, idle_max }
     }
 
     /// Its URL.
@@ -181,10 +183,10 @@ impl Server {
         let mut turn = self.failures.get();
         let mut failed = None;
         loop {
-            let name = to.clone();
-            let address = self.lookup.address(turn, async move { name.look_up().await }).await;
-            let address =
-                address.map_err(|error| format!("cannot look up {}: {error}", to.host))?;
+            let addresses = self.name.addresses(to.port).await;
+            let addresses =
+                addresses.map_err(|error| format!("cannot look up {}: {error}", to.host))?;
+            let address = addresses[turn as usize % addresses.len()];
             if let Some((_, why)) = failed.take_if(|(first, _)| *first == address) {
                 return Err(why);
             }

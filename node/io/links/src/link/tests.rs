@@ -1,12 +1,14 @@
 //! Calls to a small server, in the simulated world.
 
 use super::*;
-use flowstone_runtime::sim::World;
+use crate::Names;
+use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::{Buffer, Connection, Listener, sleep};
 use flowstone_schema::{Message, Reader, schema};
 use flowstone_wire::messages::ApiVersionsResponse;
 use flowstone_wire::messages::api_versions_response::ApiVersion;
 use flowstone_wire::{Api, ErrorCode, ReplyTo};
+use std::net::IpAddr;
 
 schema! {
     /// Asks for a number after a delay.
@@ -252,4 +254,137 @@ fn an_attempt_that_was_given_up_does_not_connect() {
     });
     assert_eq!(world.run(outcome), Some(2));
     assert_eq!(accepted.get(), 1);
+}
+
+const PEER: &str = "peer.test";
+
+/// Two servers, and the name [`PEER`], which has the address of the first. Each answers in the version of its index.
+struct Peers {
+    control: Control,
+    servers: [MachineId; 2],
+    client: MachineId,
+    names: Names,
+}
+
+impl Peers {
+    fn play(story: impl AsyncFnOnce(Self) + 'static) {
+        let world = World::new(7);
+        let servers = [0, 1].map(|version| {
+            let server = world.machine("server");
+            let address = SocketAddr::new(world.address(server), 9093);
+            world.spawn_on(server, async move {
+                let listener = Listener::bind(address).await.unwrap();
+                loop {
+                    spawn(serve(listener.accept().await.unwrap(), version, 4));
+                }
+            });
+            server
+        });
+        let client = world.machine("client");
+        let peers = Self { control: world.control(), servers, client, names: Names::default() };
+        peers.name(&[0]);
+        let (done, ended) = oneshot();
+        world.spawn_on(client, async move {
+            sleep(Duration::from_millis(1)).await;
+            story(peers).await;
+            let _ = done.send(());
+        });
+        world.run(ended).unwrap();
+    }
+
+    /// Gives the name the addresses of these servers.
+    fn name(&self, servers: &[usize]) {
+        let addresses: Vec<IpAddr> =
+            servers.iter().map(|at| self.control.address(self.servers[*at])).collect();
+        self.control.set_name(PEER, &addresses);
+    }
+
+    /// A link of another shard of the same node.
+    fn link(&self) -> Link {
+        let security = Security::default();
+        security.share_names(&self.names);
+        Link::new(Address { host: PEER.to_owned(), port: 9093 }, "node-1", &security)
+    }
+}
+
+/// The index of the server that answers.
+async fn server_of(link: &Link) -> Option<i16> {
+    link.call(&wait(0, 1), TIMEOUT).await.ok().map(|answer| answer.version)
+}
+
+#[test]
+fn a_link_leaves_its_last_address_once_a_slow_lookup_ends() {
+    Peers::play(async |peers| {
+        let link = peers.link();
+        assert_eq!(server_of(&link).await, Some(0));
+        link.close("the peer restarts");
+        peers.name(&[1]);
+        peers.control.set_lookup_latency(Duration::from_millis(150));
+        assert_eq!(server_of(&link).await, Some(0), "the lookup still runs");
+        sleep(Duration::from_millis(60)).await;
+        assert_eq!(server_of(&link).await, Some(1));
+    });
+}
+
+#[test]
+fn an_attempt_to_connect_does_not_wait_for_an_address_that_the_name_has_lost() {
+    Peers::play(async |peers| {
+        assert_eq!(server_of(&peers.link()).await, Some(0));
+        peers.control.power_loss(peers.servers[0]);
+        peers.name(&[1]);
+        peers.control.set_lookup_latency(Duration::from_millis(150));
+        let link = peers.link();
+        let began = now();
+        while server_of(&link).await.is_none() {}
+        assert!(now().since(began) < Duration::from_millis(300));
+    });
+}
+
+#[test]
+fn idle_links_share_their_lookups_and_close_when_the_name_moves() {
+    Peers::play(async |peers| {
+        let links: Vec<_> = (0..20).map(|_| peers.link()).collect();
+        for link in &links {
+            assert_eq!(server_of(link).await, Some(0));
+            sleep(Duration::from_millis(370)).await;
+        }
+        sleep(Duration::from_mins(1)).await;
+        let before = peers.control.lookups();
+        peers.name(&[1, 0]);
+        sleep(Duration::from_secs(100)).await;
+        assert!(peers.control.lookups() - before <= 11);
+        assert_eq!(peers.control.open_handles(peers.servers[0]).1, links.len());
+        peers.name(&[1]);
+        sleep(Duration::from_secs(21)).await;
+        assert_eq!(peers.control.open_handles(peers.servers[0]).1, 0);
+        assert_eq!(server_of(&links[0]).await, Some(1));
+    });
+}
+
+#[test]
+fn a_new_link_takes_the_address_of_the_others_while_the_name_server_is_silent() {
+    Peers::play(async |peers| {
+        let open = peers.link();
+        assert_eq!(server_of(&open).await, Some(0));
+        peers.name(&[]);
+        peers.control.set_lookup_latency(Duration::from_secs(20));
+        for _ in 0..10 {
+            assert_eq!(server_of(&peers.link()).await, Some(0));
+            assert!(deadline(now().after(Duration::from_secs(7)), open.lost()).await.is_none());
+        }
+    });
+}
+
+#[test]
+fn the_address_that_worked_is_tried_first() {
+    Peers::play(async |peers| {
+        peers.name(&[0, 1]);
+        peers.control.cut(peers.client, peers.servers[1]);
+        let link = peers.link();
+        assert_eq!(server_of(&link).await, None);
+        for _ in 0..3 {
+            assert_eq!(server_of(&link).await, Some(0));
+            link.close("a test");
+        }
+    });
 }

@@ -33,7 +33,9 @@ pub(crate) use file::File;
 pub(crate) use host_name::host_name;
 pub(crate) use mail::{Mailbox, Mailer, mailbox};
 pub(crate) use net::{Connection, Detached, Listener, connect, send_zc_bytes};
-pub(crate) use offload::{offload, offload_costly, offload_login, offload_remote, size_pools};
+pub(crate) use offload::{
+    offload, offload_costly, offload_login, offload_lookup, offload_remote, size_pools,
+};
 pub(crate) use panic::EndOnPanic;
 pub use panic::end_on_any_panic;
 pub(crate) use shard::{

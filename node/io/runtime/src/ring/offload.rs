@@ -11,8 +11,7 @@ use super::mail::mailbox;
 use super::panic::EndOnPanic;
 use crate::launch::topology::unpin;
 
-/// Maximum number of threads for computation on a host with few CPUs, and as many for logins. Some of them may wait for a name
-/// server or a KDC.
+/// Maximum number of threads for computation on a host with few CPUs, and as many for logins. Some of them may wait for a KDC.
 const SMALL_HOST_MAX: usize = 8;
 
 /// Maximum number of threads for computations whose cost a client chooses.
@@ -20,6 +19,9 @@ const COSTLY_MAX: usize = 2;
 
 /// Maximum number of threads that wait for a file server.
 const REMOTE_MAX: usize = 64;
+
+/// Maximum number of threads that wait for a name server.
+const LOOKUPS_MAX: usize = 16;
 
 /// An idle thread ends after this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -30,6 +32,7 @@ static COMPUTING: Pool = Pool::new(SMALL_HOST_MAX);
 static LOGINS: Pool = Pool::new(SMALL_HOST_MAX);
 static COSTLY: Pool = Pool::new(COSTLY_MAX);
 static REMOTE: Pool = Pool::new(REMOTE_MAX);
+static LOOKUPS: Pool = Pool::new(LOOKUPS_MAX);
 
 /// Threads that are started when there is work.
 pub(super) struct Pool {
@@ -77,6 +80,13 @@ pub(crate) async fn offload_remote<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     REMOTE.ask(work).await
+}
+
+/// Runs a call to a name server.
+pub(crate) async fn offload_lookup<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    LOOKUPS.ask(work).await
 }
 
 fn start_thread(pool: &'static Pool) -> io::Result<()> {

@@ -82,6 +82,29 @@ impl Control {
         with(|state| state.machines[machine.0].address)
     }
 
+    /// From now on, new connections to `address` reach this machine. The address must not be a machine's own.
+    pub fn give_address(&self, machine: MachineId, address: IpAddr) {
+        with(|state| state.net.names.owners.insert(address, machine.0));
+    }
+
+    /// Sets what the name server answers for a name. Without addresses, its lookups fail.
+    pub fn set_name(&self, name: &str, addresses: &[IpAddr]) {
+        with(|state| match addresses {
+            [] => state.net.names.addresses.remove(name),
+            _ => state.net.names.addresses.insert(name.to_owned(), addresses.to_vec()),
+        });
+    }
+
+    /// Sets how long the name server takes for an answer.
+    pub fn set_lookup_latency(&self, latency: Duration) {
+        with(|state| state.net.names.latency = latency);
+    }
+
+    /// How many lookups have begun so far.
+    pub fn lookups(&self) -> u64 {
+        with(|state| state.net.names.lookups)
+    }
+
     /// Starts a program on a machine where none runs: `main(shard)` on each of `shards` shards, like `launch`.
     /// When all have returned, the process ends with its other tasks.
     pub fn boot<F, Fut>(&self, machine: MachineId, shards: usize, main: F)

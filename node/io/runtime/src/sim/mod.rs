@@ -20,6 +20,7 @@ mod faults;
 mod file;
 mod mail;
 mod moment;
+mod names;
 mod net;
 pub(crate) mod pages;
 mod rng;
@@ -36,6 +37,7 @@ pub use net::{Connection, Detached, Listener, connect};
 pub use rng::Rng;
 
 pub(crate) use executor::{offload, sleep_until, spawn, termination};
+pub(crate) use names::look_up;
 pub(crate) use world::{
     busy_nanos, fill_random, is_active, now, open_files_max, paused_since, replace_clock_guard,
     shard_count, shard_index, wall_clock,

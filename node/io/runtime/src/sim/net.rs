@@ -6,6 +6,7 @@
 
 use super::disk::error;
 use super::executor::{Event, sleep_nanos};
+use super::names::Names;
 use super::trace::Kind;
 use super::world::{State, here, is_alive, with};
 use crate::Buffer;
@@ -44,6 +45,7 @@ pub type EndpointId = u64;
 #[derive(Default)]
 pub struct Net {
     pub faults: NetFaults,
+    pub names: Names,
     endpoints: BTreeMap<EndpointId, Endpoint>,
     listeners: BTreeMap<(usize, u16), Listening>,
     /// Blocked directions, from one machine to another.
@@ -483,7 +485,8 @@ fn attempt(
     let to = if address.ip().is_loopback() {
         Some(from)
     } else {
-        state.machines.iter().position(|machine| machine.address == address.ip())
+        let own = state.machines.iter().position(|machine| machine.address == address.ip());
+        own.or_else(|| state.net.names.owners.get(&address.ip()).copied())
     };
     let to = to.ok_or(libc::EHOSTUNREACH)?;
     let cut = from != to && [(from, to), (to, from)].iter().any(|way| state.net.cut.contains(way));

@@ -423,6 +423,8 @@ histories! {
         "six-nodes plain acks-1; +0 reset-connections leader plain 1 x2; +0 reset-connections leader plain 3000",
     a_killed_controller_that_leads_is_replaced_before_its_session_ends:
         "three-nodes plain two-partitions acks-1; +0 kill controller plain 6000; +22000 kill leader plain 6000",
+    links_follow_the_names_of_controllers_and_brokers_that_swap_their_addresses:
+        "six-nodes short-timeouts plain acks-all host-names; +0 move-addresses controller plain 1000; +5000 move-addresses leader plain 1000; +5000 kill leader plain 6000",
     clients_behind_slow_links_are_served_beside_fast_ones:
         "one-node short-timeouts plain acks-all slow-links",
     records_fill_most_of_a_small_disk:

@@ -155,6 +155,12 @@ impl Member {
         Self { witness: Rc::default(), ..self.clone() }
     }
 
+    /// The value of a key that its `server.properties` has.
+    pub fn property(&self, key: &str) -> &str {
+        let mut lines = self.properties.lines().rev();
+        lines.find_map(|line| line.strip_prefix(key)?.strip_prefix('=')).expect("the key is set")
+    }
+
     /// Its `server.properties`.
     pub fn config(&self) -> Config {
         let file = File { name: "server.properties", bytes: self.properties.as_bytes() };

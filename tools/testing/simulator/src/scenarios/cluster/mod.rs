@@ -20,7 +20,7 @@ use flowstone_batch::Codec;
 use flowstone_runtime::sim::{Control, DiskFaults, MachineId, World};
 use flowstone_runtime::sleep;
 
-pub(super) use member::{DATA, Layout};
+pub(super) use member::{CONTROLLER_PORT, DATA, Layout};
 pub use member::{
     EAGER_CLEANER, Member, ONE_REPLICA, SHORT_SESSIONS, SHORT_TOMBSTONES, addresses, members_with,
     start_all, tiered_to,

@@ -45,6 +45,8 @@ pub enum Harm {
     /// No follower gets records. The followers still answer, and so stay in the ISR for a while.
     SlowFollowers,
     RoomsCut,
+    /// Links may reach the wrong node.
+    MovedAddresses,
     FailingStore,
     StoppedMirror,
     StoppedBackup,
@@ -183,6 +185,7 @@ impl Faults {
                     control.set_capacity(member.machine, site.capacity.get());
                 }
                 (Harm::SlowFollowers, _) => set_all_lagging(run, false),
+                (Harm::MovedAddresses, _) => run.hosts.heal(control),
                 (Harm::StoppedMirror, _) => run.copies.start_mirror(run),
                 (Harm::Flood, _) => control.crash(self.flooder),
                 _ => {}
@@ -204,6 +207,9 @@ impl Faults {
                     }
                 }
                 (Harm::SlowFollowers, _) => set_all_lagging(run, true),
+                (Harm::MovedAddresses, _) => {
+                    run.hosts.follow(control, fault.until.since(now()), fault.step.length);
+                }
                 // Each operation ends with the fault, as on a frozen file system.
                 (Harm::StalledDisk, Some(id)) => {
                     let stuck_for = fault.until.since(now());

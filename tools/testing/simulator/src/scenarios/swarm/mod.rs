@@ -12,7 +12,7 @@
 //! | `clients.rs`, `consumers.rs`, `groups.rs`, `guests.rs`, `large.rs` | the work |
 //! | `registry.rs` | writers of the schema registry, and the rules for their schemas |
 //! | `audit.rs`, `monitor.rs` | the reads and the health checks that the ledger judges |
-//! | `faults.rs` | faults, which overlap |
+//! | `faults.rs`, `hosts.rs` | faults, which overlap; host names whose addresses move |
 //! | `commands.rs`, `nodes.rs`, `damage.rs`, `disasters.rs` | the operator: changes of topics and nodes, damaged records, lost and restored disks |
 //! | `copies.rs`, `mirror_commands.rs`, `backups.rs`, `backup_process.rs` | the mirror and the backup |
 //! | `shrink.rs`, `report.rs` | the shortest history that still fails, and what the seeds have not reached |
@@ -31,6 +31,7 @@ mod faults;
 mod groups;
 mod guests;
 mod history;
+mod hosts;
 mod kafka;
 mod large;
 pub mod ledger;

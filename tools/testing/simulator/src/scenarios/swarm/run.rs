@@ -18,6 +18,7 @@ use super::clients::Clients;
 use super::copies::Copies;
 use super::faults::Faults;
 use super::history::History;
+use super::hosts::Hosts;
 use super::kafka::Kafka;
 use super::ledger::{Acks, Excuse, Ledger, TopicPartition};
 use super::registry::Schemas;
@@ -55,6 +56,7 @@ pub struct Run {
     pub ledger: RefCell<Ledger>,
     pub kafka: RefCell<Kafka>,
     pub faults: Faults,
+    pub hosts: Hosts,
     pub clients: Clients,
     pub copies: Copies,
     pub backups: Backups,
@@ -94,10 +96,13 @@ impl Run {
         }
         world.set_net_faults(healthy_network.clone());
         let sites = 0..=usize::from(history.has("second-site") || history.has("live-backup"));
+        let sites: Vec<_> =
+            sites.map(|index| Site::new(world, &history, store, index > 0)).collect();
         Rc::new(Self {
             control: world.control(),
             topics: history.topics(),
-            sites: sites.map(|index| Site::new(world, &history, store, index > 0)).collect(),
+            hosts: Hosts::new(world, &sites[0].members),
+            sites,
             active: Cell::new(0),
             desk: world.machine("clients"),
             bucket,

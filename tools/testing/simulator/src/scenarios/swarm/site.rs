@@ -15,7 +15,7 @@ use flowstone_types::{NodeId, Offset, PartitionId, Uuid};
 use super::history::{History, Step, Target};
 use super::ledger::TopicPartition;
 use super::table::Kind;
-use super::{guests, registry};
+use super::{guests, hosts, registry};
 use crate::scenarios::cluster::stalls::at_its_site;
 use crate::scenarios::cluster::witness::Witness;
 use crate::scenarios::cluster::{DATA, Layout, Member, ONE_REPLICA, tiered_to};
@@ -120,7 +120,9 @@ impl Site {
             let member = if is_second { member.in_cluster(Uuid(8)) } else { member };
             let has_registry = history.has(registry::ROW) && member.is_broker();
             let member = if has_registry { registry::serving(world, &member) } else { member };
-            if history.has("guests") { guests::admitting(world, &member) } else { member }
+            let has_guests = history.has("guests");
+            let member = if has_guests { guests::admitting(world, &member) } else { member };
+            if history.has(hosts::ROW) { hosts::named(&member, controllers) } else { member }
         });
         let mib = if history.has("sixteen-shards") { 128 } else { 16 };
         let mut healthy_disk = DiskFaults::default();

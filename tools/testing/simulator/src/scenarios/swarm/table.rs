@@ -6,8 +6,8 @@ use super::clients::Style;
 use super::history::Step;
 use super::run::Run;
 use super::{
-    backups, commands, copies, damage, disasters, faults, groups, guests, large, monitor, nodes,
-    registry,
+    backups, commands, copies, damage, disasters, faults, groups, guests, hosts, large, monitor,
+    nodes, registry,
 };
 
 /// The future of a row.
@@ -149,6 +149,7 @@ pub static ROWS: &[Row] = &[
     row("live-backup", 40, PLAIN_CLUSTER, work!(Preparation, backups::start)),
     row("small-disks", 20, &["!second-site", "!little-memory", "!soft-deletes", "!live-backup"], work!(Preparation, large::fill_small_disks)),
     row("slow-links", 8, &["!second-site", "!small-disks"], work!(Work, large::use_slow_links)),
+    row(hosts::ROW, 20, &["!one-node", "!second-site", "!live-backup", "!dynamic-quorum"], Kind::Choice),
 
     row("kill", 20, &[], Kind::Fault(faults::kill)),
     row("cut-power", 10, &[], Kind::Fault(faults::cut_power)),
@@ -161,6 +162,7 @@ pub static ROWS: &[Row] = &[
     row("hang-disk", 20, &["two-disks"], Kind::Fault(faults::hang_disk)),
     row("delay-metadata", 18, SEVERAL, Kind::Fault(faults::delay_metadata)),
     row("slow-followers", 20, SEVERAL, Kind::Fault(faults::slow_followers)),
+    row("move-addresses", 80, &[hosts::ROW], Kind::Fault(hosts::move_addresses)),
     row("fail-disk", 5, &[], Kind::Fault(faults::fail_disk)),
     row("flaky", 15, &[], Kind::Fault(faults::make_flaky)),
     row("fill-disk", 16, &[], Kind::Fault(faults::fill_disk)),

@@ -180,8 +180,9 @@ fn expected(run: &Run, has_clients: &BTreeSet<TopicPartition>) -> Vec<(Service, 
     let claims = run.clients.claims.get();
     let mut partitions = run.partitions();
     partitions.retain(|it| has_clients.contains(it));
-    // Nobody can tell what Apache Kafka would serve on a network that fails at random.
-    if run.clients.is_held() || run.faults.has(Harm::Flaky) {
+    // Nobody can tell what Apache Kafka would serve on a network that fails at random, or leads to the wrong nodes.
+    if run.clients.is_held() || run.faults.has(Harm::Flaky) || run.faults.has(Harm::MovedAddresses)
+    {
         return all;
     }
     for row in run.history.rows.iter().filter(|_| !run.clients.is_quiet.get()) {
