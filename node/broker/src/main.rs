@@ -389,6 +389,11 @@ type Unlocked = BTreeMap<PathBuf, StorageError>;
 fn lock_data(config: &Config, dev: bool) -> anyhow::Result<(Vec<std::fs::File>, Unlocked)> {
     let mut locks = Vec::new();
     let mut unlocked = Unlocked::new();
+    let mut leave_unlocked = |dir: &Path, why: io::Error| {
+        let path = dir.join(flowstone_log::names::LOCK);
+        let source = Arc::new(why);
+        unlocked.insert(dir.to_owned(), StorageError::Io { action: Action::Open, path, source });
+    };
     for name in config.all_dirs() {
         let dir = Path::new(name);
         let opened = if dev { std::fs::create_dir_all(dir) } else { Ok(()) };
@@ -421,22 +426,20 @@ fn lock_data(config: &Config, dev: bool) -> anyhow::Result<(Vec<std::fs::File>, 
                 return Err(why).with_context(|| format!("cannot write to {shown}{owner}"));
             }
             Err(why) => {
-                let action = Action::Open;
-                let source = Arc::new(why);
-                let why =
-                    StorageError::Io { action, path: dir.join(flowstone_log::names::LOCK), source };
-                unlocked.insert(dir.to_owned(), why);
+                leave_unlocked(dir, why);
                 continue;
             }
         };
         match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => {}
+            Ok(()) => locks.push(file),
             Err(Errno::AGAIN | Errno::ACCESS) => bail!(
                 "{shown} is in use by another broker process: stop that process, or correct log.dirs"
             ),
-            Err(why) => return Err(why).with_context(|| format!("cannot lock {shown}")),
+            Err(why) if *name == config.metadata_dir => {
+                return Err(why).with_context(|| format!("cannot lock {shown}"));
+            }
+            Err(why) => leave_unlocked(dir, why.into()),
         }
-        locks.push(file);
     }
     Ok((locks, unlocked))
 }

@@ -11,7 +11,7 @@ use flowstone_raft::control::KraftVoters;
 use flowstone_raft::{Quorum, QuorumState, SnapshotFile, SnapshotId};
 use flowstone_runtime::{Buffer, File, OpenOptions, fs, offload, sleep, wall_clock};
 use flowstone_store::{
-    Action, AppendError, CopyError, Log, LogSpec, LogState, ReadError, StorageError, Store,
+    Action, AppendError, CopyError, Log, LogDir, LogSpec, LogState, ReadError, StorageError, Store,
     Watcher, Whereabouts,
 };
 use flowstone_types::{
@@ -34,6 +34,7 @@ const FULL_RETRY: Duration = Duration::from_millis(500);
 /// The open files.
 pub struct Files {
     dir: PathBuf,
+    log_dir: LogDir,
     /// The log.
     pub log: Log,
     /// The snapshots, the oldest first.
@@ -56,7 +57,8 @@ impl Files {
         // Otherwise a checkpoint before the first election would store all records as committed.
         log.set_high_watermark(log.stored_high_watermark());
         let dir = dir.join(format!("{CLUSTER_METADATA}-0"));
-        Ok(Self { dir, log, snapshots: RefCell::default(), waiting: Rc::default() })
+        let log_dir = store.dir(log.dir_index()).clone();
+        Ok(Self { dir, log_dir, log, snapshots: RefCell::default(), waiting: Rc::default() })
     }
 
     /// Its directory.
@@ -69,7 +71,7 @@ impl Files {
         *self.snapshots.borrow_mut() = snapshots;
     }
 
-    /// Writes `quorum-state`. While the disk is full, it waits for space: this node promised nothing yet.
+    /// Writes `quorum-state`. On a full disk, it uses the reserve. Without one, it waits for space: this node promised nothing yet.
     pub async fn save_state(
         &self,
         state: &QuorumState,
@@ -78,8 +80,11 @@ impl Files {
     ) -> anyhow::Result<()> {
         let path = self.dir.join(QuorumState::FILE);
         let text = state.to_text(kraft_version, voters);
-        let write = async || fs::write_atomic(&path, text.clone().into_bytes()).await;
-        self.patiently(Action::Write, &path, write).await
+        let write = async || {
+            let written = fs::write_atomic(&path, text.clone().into_bytes()).await;
+            written.map_err(StorageError::io(Action::Write, &path))
+        };
+        Ok(self.repeat(async || self.log_dir.with_reserve(&write).await).await?)
     }
 
     /// Appends whole batches, whose offsets and epochs are set. While the disk is full, it waits for space.

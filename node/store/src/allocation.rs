@@ -20,6 +20,8 @@ const AHEAD_BYTES_MAX: u64 = 32 << 20;
 /// What a log that is committed apart has ahead. The metadata log can go on for hours in it after the disk is full, so the node
 /// still learns who leads its partitions.
 const AHEAD_APART_BYTES: u64 = 4 << 20;
+/// That log asks for more ahead of time only while the disk has so much free space.
+const APART_FREE_BYTES_MIN: u64 = 256 << 10;
 /// A segment begins with one in this many bytes of the segment before it.
 const FIRST_SHARE: u64 = 8;
 /// The next step is taken when one in this many bytes of the last step is left.
@@ -66,7 +68,11 @@ impl Inner {
                 self.shard.file(self, base, true).await?;
                 self.keep_names().await
             };
-            dir.with_space(create).await?;
+            if self.is_apart() {
+                dir.with_most_of_reserve(create).await?;
+            } else {
+                dir.with_space(create).await?;
+            }
             self.state.borrow_mut().writer.created = true;
         }
         // A truncation writes the batches that stay. A commit that runs before it may write batches that are about to be dropped.
@@ -74,13 +80,16 @@ impl Inner {
         let frees_space = |state: &State| {
             state.truncations.is_cutting() && !is_commit || state.has_early_batches()
         };
-        let may_borrow = self.is_apart() || frees_space(&self.state.borrow());
+        let may_borrow = frees_space(&self.state.borrow());
         let end = (built + bytes).next_multiple_of(PAGE);
         self.step_beyond(end).await?;
         if self.state.borrow().has_space_for(bytes) {
             return Ok(());
         }
         self.hold(0);
+        if self.is_apart() {
+            return dir.with_most_of_reserve(async || self.allocate(end).await).await;
+        }
         if may_borrow {
             return dir.with_space(async || self.allocate(end).await).await;
         }
@@ -96,6 +105,7 @@ impl Inner {
             state.claim.held() / LEFT_SHARE
         };
         if state.has_space_for(bytes.max(left))
+            || self.is_apart() && self.log_dir().space().free() < APART_FREE_BYTES_MIN
             || !state.writer.created
             || state.writer.allocated >= u64::from(state.core.config().segment_bytes)
         {
@@ -149,18 +159,37 @@ impl Inner {
 
     /// Allocates what is granted ahead, if that reaches beyond `least`. A full disk is no error.
     async fn step_beyond(&self, least: u64) -> Result<(), StorageError> {
+        if self.is_apart() {
+            return self.take_all_ahead().await;
+        }
         let dir = self.log_dir();
         let built = self.state.borrow().writer.built;
-        let granted = if self.is_apart() {
-            AHEAD_APART_BYTES.min(dir.space().free() / 2)
-        } else {
+        let granted = {
             let mut state = self.state.borrow_mut();
             let wanted = state.wanted_ahead();
             let left = state.claim.held().min(state.ahead());
             dir.space().grant(&mut state.claim, wanted, left)
         };
+        self.try_to_allocate(least, built + granted).await
+    }
+
+    /// Allocates [`AHEAD_APART_BYTES`], or all that the disk has. A restart frees that space, and producers must not get a part of it.
+    async fn take_all_ahead(&self) -> Result<(), StorageError> {
+        let wanted = self.state.borrow().writer.built + AHEAD_APART_BYTES;
+        let mut step = AHEAD_APART_BYTES;
+        while step >= PAGE {
+            let allocated = self.state.borrow().writer.allocated;
+            self.try_to_allocate(allocated, wanted.min(allocated.saturating_add(step))).await?;
+            step /= 2;
+        }
+        Ok(())
+    }
+
+    /// Allocates the whole pages of the segment below `end`, if they reach beyond `least`. A full disk is no error.
+    async fn try_to_allocate(&self, least: u64, end: u64) -> Result<(), StorageError> {
+        let dir = self.log_dir();
         let segment_bytes = u64::from(self.state.borrow().core.config().segment_bytes);
-        let end = whole_pages(built + granted).min(segment_bytes.next_multiple_of(PAGE));
+        let end = whole_pages(end).min(segment_bytes.next_multiple_of(PAGE));
         let step = async {
             let mut done = self.allocate(end).await;
             if matches!(done, Err(StorageError::DiskFull(_))) {

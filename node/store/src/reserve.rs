@@ -1,7 +1,8 @@
 //! Disk space that a log directory holds back for steps that free space, but need a little first.
 //!
 //! Retention and a truncation write small files before they remove anything, and a deletion or a move renames a directory. On a
-//! full disk, the reserve is emptied for such a step and filled again after it.
+//! full disk, the reserve is emptied for such a step and filled again after it. The metadata log and `quorum-state` may use the
+//! reserve too: without them the node does not start, and no topic can be deleted.
 //!
 //! Invariant: records, indexes and new partitions take space only while the reserve is whole. On a full disk, hundreds of logs ask
 //! for space twice a second. If they got a part of each loan, nothing would be left for the steps that free the disk.
@@ -27,6 +28,8 @@ use crate::undelete::KeptLogs;
 const RESERVE_BYTES: u64 = 4 << 20;
 /// It grows by so much at a time.
 const STEP_BYTES: u64 = 256 << 10;
+/// The metadata log does not get this last part, so that retention can still free the disk.
+const LAST_BYTES: u64 = 1 << 20;
 
 /// What the shards know of a directory's reserve.
 #[derive(Default)]
@@ -152,8 +155,9 @@ impl LogDir {
         step.await
     }
 
-    /// [`LogDir::with_space`] for a step that leads to free space. If the disk stays full, does the step once more with the reserve.
-    pub(crate) async fn with_reserve<T>(
+    /// [`LogDir::with_space`] for a step that leads to free space, or keeps none. If the disk stays full, does the step once more
+    /// with the reserve.
+    pub async fn with_reserve<T>(
         &self,
         step: impl AsyncFn() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
@@ -167,6 +171,22 @@ impl LogDir {
             if file.set_len(0).await.is_ok() { step().await } else { done }
         };
         self.keep_reserve().await;
+        done
+    }
+
+    /// [`LogDir::with_reserve`] for a step of the metadata log, which keeps the space.
+    pub(crate) async fn with_most_of_reserve<T>(
+        &self,
+        step: impl AsyncFn() -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        let done = self.with_space(&step).await;
+        if !matches!(done, Err(StorageError::DiskFull(_))) {
+            return done;
+        }
+        let Some(file) = open(self.path()).await else { return done };
+        if file.len().await.is_ok_and(|bytes| bytes > LAST_BYTES) {
+            return Box::pin(self.with_reserve(step)).await;
+        }
         done
     }
 }

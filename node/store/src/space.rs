@@ -4,8 +4,8 @@
 //! journals (`journal/growth.rs`), and the reserve (`reserve.rs`). Segments and journals get a
 //! small part of what is free, as `flowstone_log::space` decides. A *step* is a file operation that
 //! needs space. It runs in [`LogDir::with_space`], which *recalls* the space of segments and
-//! journals if the disk is full. Only steps that free space may also use the reserve. The metadata
-//! log keeps its space, because a deletion is a record in that log.
+//! journals if the disk is full. Only steps that free space, and the metadata log, may also use the
+//! reserve. The metadata log keeps its space, because a deletion is a record in that log.
 
 use std::rc::{Rc, Weak};
 use std::sync::{Mutex, MutexGuard};

@@ -28,6 +28,8 @@ pub async fn start(
         broker.quorum().replica.set(quorum.clone()).is_ok(),
         "a node opens its metadata log once"
     );
+    // On a full disk, the metadata log takes all free space with its first record, and `quorum-state` then needs the reserve.
+    broker.node.metadata_dir.keep_reserve().await;
     quorum.run(follower(broker));
     spawn(note_leader(Rc::clone(broker), quorum.clone()));
     spawn(load_acls(Rc::clone(broker), quorum.clone()));

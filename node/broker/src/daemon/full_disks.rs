@@ -22,8 +22,7 @@ pub fn look_after(shard: &Shard) {
 /// Also called before clients are served: a start on a full disk may have used the reserve, and producers must not take its space.
 pub fn keep_reserves(shard: &Shard) {
     if shard.index == CONTROLLER_SHARD {
-        for dir in &shard.node.dirs {
-            let dir = dir.clone();
+        for dir in shard.node.all_dirs() {
             spawn(async move { dir.keep_reserve().await });
         }
     }

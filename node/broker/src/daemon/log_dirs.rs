@@ -22,13 +22,13 @@ use flowstone_remote_settings::RemoteSettings;
 use flowstone_runtime::{fs, random_bytes, wall_clock};
 use flowstone_store::{Action, LogDir, StorageError, is_cut_allowed};
 use flowstone_types::{CLUSTER_METADATA, NodeId, Uuid};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use tracing::{info, warn};
 
-/// Opens the directories of `log.dirs`, after checks that they belong to this node. A directory that the system
-/// does not let us read or write is offline, and the others serve, as in Kafka (KIP-112). The directory of the
+/// Opens the directories of `log.dirs`, after checks that they belong to this node. A directory that cannot
+/// be read, written or recovered is offline, and the others serve, as in Kafka (KIP-112). The directory of the
 /// metadata log must work. A directory that is missing or not formatted is an error.
 pub async fn open(
     config: &Config,
@@ -79,6 +79,7 @@ async fn open_each(
     let mut dirs = Vec::new();
     let mut metadata_dir = None;
     let mut cluster_id = String::new();
+    let mut direct_io = !config.settings.data_buffered;
     for (path, meta) in found {
         let (id, opened) = match meta {
             Ok(meta) => {
@@ -91,24 +92,26 @@ async fn open_each(
                         format!("cannot remove {} from {}", names::FLUSHED, config.metadata_dir)
                     })?;
                 }
-                (id, LogDir::open(path.clone(), id).await)
+                (id, open_one(&path, id, direct_io).await)
             }
             Err(why) => (Uuid::ZERO, Err(why)),
         };
         let is_metadata = path == Path::new(&config.metadata_dir);
         let dir = match opened {
-            Ok(dir) => dir,
-            Err(why @ StorageError::Io { .. }) if is_metadata => {
-                bail!("the log directory with the metadata log cannot be opened: {why}")
+            Ok((dir, is_direct)) => {
+                direct_io = is_direct;
+                dir
             }
+            // The process lacks file descriptors or memory. That is not the trouble of one directory.
+            Err(why @ StorageError::Exhausted { .. }) => return Err(why.into()),
             Err(why @ StorageError::DiskFull(_)) if is_metadata => bail!(
                 "{} cannot be recovered: {why}. Grow the file system or delete other files from it, and start again. Do not delete the journal: it has acknowledged records",
                 path.display()
             ),
-            Err(why @ (StorageError::Io { .. } | StorageError::DiskFull(_))) => {
-                LogDir::offline(path.clone(), id, why)
+            Err(why) if is_metadata => {
+                bail!("the log directory with the metadata log cannot be opened: {why}")
             }
-            Err(why) => return Err(why.into()),
+            Err(why) => LogDir::offline(path.clone(), id, why),
         };
         all.push(dir.clone());
         if is_metadata {
@@ -128,9 +131,6 @@ async fn open_each(
     metadata_dir.adopt(CLUSTER_METADATA, 0);
     report_old_images(&dirs);
     cordons::apply(&dirs, config);
-    let online = dirs.iter().chain([&metadata_dir]).filter(|dir| dir.failure().is_none());
-    let online: BTreeSet<&Path> = online.map(LogDir::path).collect();
-    let direct_io = direct_io(config, &online).await?;
     let status = Status::default();
     status.cleaner.reconfigure(flowstone_base::settings::cleaner(&config.settings, &memory));
     let data_shards = flowstone_base::node::data_shards(config, shards);
@@ -169,7 +169,7 @@ async fn check_metadata_dir(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads whose a directory is. The inner error means that the system does not let us read it.
+/// Reads whose a directory is. The inner error means that its `meta.properties` is unreadable or damaged.
 async fn identity(
     config: &Config,
     path: &Path,
@@ -186,7 +186,7 @@ async fn identity(
         Err(why) => return Ok(Err(StorageError::io(Action::Read, &file)(why))),
     };
     let meta = MetaProperties::decode(&String::from_utf8_lossy(&bytes));
-    meta.with_context(|| format!("{} is damaged", file.display())).map(Ok)
+    Ok(meta.map_err(|why| StorageError::Damaged { path: file, what: why.to_string() }))
 }
 
 fn check<'a>(
@@ -279,29 +279,30 @@ async fn make(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether to use direct I/O. It is off if the configuration says so, or if a file system lacks it.
-async fn direct_io(config: &Config, dirs: &BTreeSet<&Path>) -> anyhow::Result<bool> {
-    let mut direct = !config.settings.data_buffered;
-    for path in dirs {
-        let space =
-            fs::space(path).await.with_context(|| format!("cannot inspect {}", path.display()))?;
-        let dir = path.display();
-        let kind = space.kind;
-        info!(%dir, file_system = kind, usable_mib = space.usable >> 20, "data directory");
-        if matches!(kind, "tmpfs" | "ramfs") {
-            warn!(
-                "{dir} is on {kind}: its records take memory, and are lost when the host or the container stops. Put log.dirs on a disk"
-            );
-        }
-        if !direct || fs::supports_direct(path).await? {
-            continue;
-        }
+/// Opens a directory. Also returns whether direct I/O is wanted and possible there. Creates no file for that: the disk may be full.
+async fn open_one(
+    path: &Path,
+    id: Uuid,
+    wants_direct: bool,
+) -> Result<(LogDir, bool), StorageError> {
+    let space = fs::space(path).await.map_err(StorageError::io(Action::Find, path))?;
+    let dir = path.display();
+    let kind = space.kind;
+    info!(%dir, file_system = kind, usable_mib = space.usable >> 20, "data directory");
+    if matches!(kind, "tmpfs" | "ramfs") {
+        warn!(
+            "{dir} is on {kind}: its records take memory, and are lost when the host or the container stops. Put log.dirs on a disk"
+        );
+    }
+    let file = path.join(names::META_PROPERTIES);
+    let is_direct = wants_direct
+        && fs::supports_direct(&file).await.map_err(StorageError::io(Action::Open, &file))?;
+    if wants_direct && !is_direct {
         warn!(
             "{dir} is on {kind}, which cannot do direct I/O: all log directories use the page cache, which is as durable but slower. Put log.dirs on ext4 or XFS"
         );
-        direct = false;
     }
-    Ok(direct)
+    Ok((LogDir::open(path, id).await?, is_direct))
 }
 
 /// A random id. It is never a reserved one.

@@ -193,9 +193,9 @@ pub mod fs {
         world!(ring::fs::space(path).await, crate::sim::fs::space(path).await)
     }
 
-    /// Whether the file system that holds `path` supports O_DIRECT. Creates a file without a name there.
-    pub async fn supports_direct(path: &Path) -> io::Result<bool> {
-        world!(ring::fs::supports_direct(path).await, Ok(true))
+    /// Whether the file system of an existing file is a local one that supports O_DIRECT. Needs no space.
+    pub async fn supports_direct(file: &Path) -> io::Result<bool> {
+        world!(ring::fs::supports_direct(file).await, Ok(true))
     }
 
     /// Reads a small file as a whole.

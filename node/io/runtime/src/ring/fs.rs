@@ -94,22 +94,18 @@ pub(crate) async fn supports_direct(path: &Path) -> io::Result<bool> {
     at(path, does_direct).await
 }
 
-/// Whether O_DIRECT works in this directory. File systems refuse it when a file is opened (EINVAL).
-fn does_direct(path: &Path) -> io::Result<bool> {
-    let directory = if path.is_dir() { path } else { path.parent().unwrap_or(Path::new(".")) };
-    // O_TMPFILE creates a file without a name, so nothing has to be cleaned up. File systems without O_TMPFILE
-    // (such as NFS) are not suitable for direct I/O anyway.
-    let tried = fs::OpenOptions::new()
-        .read(true)
-        .write(true)
-        .custom_flags(libc::O_TMPFILE | libc::O_DIRECT)
-        .open(directory);
-    match tried {
+/// Whether O_DIRECT works for this file. File systems refuse it when a file is opened (EINVAL).
+fn does_direct(file: &Path) -> io::Result<bool> {
+    // File servers accept the flag, but are not suitable for direct I/O.
+    if matches!(kind(rustix::fs::statfs(file)?.f_type as u64), "nfs" | "fuse" | "unknown") {
+        return Ok(false);
+    }
+    match fs::OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(file) {
         Ok(_) => Ok(true),
-        Err(error) => match error.raw_os_error() {
-            Some(libc::EINVAL | libc::EOPNOTSUPP | libc::EISDIR) => Ok(false),
-            _ => Err(error),
-        },
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP)) => {
+            Ok(false)
+        }
+        Err(error) => Err(error),
     }
 }
 

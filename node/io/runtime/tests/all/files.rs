@@ -29,7 +29,8 @@ async fn read(file: &File, offset: u64, capacity: usize) -> Vec<u8> {
 fn direct_files_are_written_read_reserved_and_cut() {
     on_one_shard(|| async {
         let folder = Folder::new("direct");
-        if !fs::supports_direct(folder.path()).await.unwrap() {
+        std::fs::write(folder.join("probe"), "").unwrap();
+        if !fs::supports_direct(&folder.join("probe")).await.unwrap() {
             skipped(&format!("{} has no O_DIRECT", folder.path().display()));
             return;
         }

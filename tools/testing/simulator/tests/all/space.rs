@@ -1,12 +1,13 @@
 //! A broker without space: on its disk, or in its memory. What waits is done once there is some.
 
+use std::path::Path;
 use std::time::Duration;
 
 use flowstone_links::http::{Limits, Server};
 use flowstone_runtime::sim::{Control, DiskFaults, MachineId, World};
-use flowstone_runtime::sleep;
+use flowstone_runtime::{deadline, now, sleep};
 use flowstone_simulator::client::{
-    Client, create_request, one_record, produce_error, produce_request,
+    Client, create_request, delete_request, one_record, produce_error, produce_request,
 };
 use flowstone_simulator::scenarios::broker::{Dev, FIXED, QUICK};
 use flowstone_wire::ErrorCode;
@@ -130,6 +131,43 @@ fn a_metadata_record_waits_for_space_and_is_applied() {
         broker.start(2, QUICK).await;
         assert_eq!(broker.topics().await, after, "the log says what the image said");
     });
+}
+
+/// Each restart frees the space that the metadata log has ahead. Producers must not get it, but another program may.
+#[test]
+fn a_node_with_a_full_disk_starts_again_and_again() {
+    for has_other_writer in [false, true] {
+        Asker::play(1, async move |broker, control, machine| {
+            let fill = async || {
+                for bytes in [500_000, 2_000] {
+                    while broker.produce("t", &vec![7; bytes]).await == Some(ErrorCode::None) {}
+                }
+            };
+            broker.start(1, QUICK).await;
+            assert_eq!(broker.create("t", &[]).await, Some(ErrorCode::None));
+            control.set_capacity(machine, Some(control.disk_used(machine) + (1 << 20)));
+            for start in 0..10 {
+                fill().await;
+                if start % 3 == 0 {
+                    control.crash(machine);
+                } else {
+                    control.terminate(machine);
+                    control.ended(machine).await;
+                }
+                if has_other_writer {
+                    control.set_capacity(machine, Some(control.disk_used(machine)));
+                }
+                let started = deadline(now().after(10 * PATIENCE), broker.start(1, QUICK)).await;
+                assert!(started.is_some(), "start {start} waits for space");
+            }
+            fill().await;
+            let log = Path::new("/data/__cluster_metadata-0/00000000000000000000.log");
+            let bytes = control.files(machine)[log].len();
+            assert!(has_other_writer || bytes > 3 << 20, "the metadata log has {bytes} bytes");
+            let deleted = broker.client().await.ask(5, &delete_request("t")).await.unwrap();
+            assert_eq!(deleted.responses[0].error_code, 0);
+        });
+    }
 }
 
 /// A snapshot of the metadata log finds no space when it is due: it is taken once there is some, and neither the full

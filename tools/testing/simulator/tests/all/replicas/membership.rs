@@ -8,9 +8,9 @@ use flowstone_runtime::sim::NetFaults;
 use flowstone_runtime::{now, sleep};
 use flowstone_simulator::client::{Client, init_request, metadata_request};
 
-/// Writes more to the metadata log than the 4 MiB that it has set aside.
+/// Writes more to the metadata log than the 4 MiB that it has set aside, and the 3 MiB that it may take of the reserve.
 async fn fill_metadata_log(cluster: &Cluster) {
-    for broker in 100..260 {
+    for broker in 100..360 {
         // One long entry costs each node much less to parse than a long list.
         let value = format!("{}:{broker}", "0".repeat(30_000));
         let key = "leader.replication.throttled.replicas";
@@ -38,7 +38,7 @@ fn a_broker_that_starts_with_a_full_metadata_disk_names_it_and_waits() {
         let control = &cluster.control;
         let member = &cluster.members[3];
         member.stop(control).await;
-        control.set_capacity(member.machine, Some(control.disk_used(member.machine)));
+        control.set_capacity(member.machine, Some(0)); // Other programs take the reserve too.
         let replicas: Vec<_> = (0..3_000).map(|index| format!("{index}:100")).collect();
         let key = "leader.replication.throttled.replicas";
         let value = replicas.join(",");
