@@ -162,6 +162,7 @@ impl Replicas {
             leader_epoch: LeaderEpoch::NONE, // The replica begins its epochs.
             whereabouts: match told {
                 _ if others_have_all(partition, me) => Whereabouts::Copied(told),
+                Some(directory) if is_new => Whereabouts::NewIn(directory),
                 Some(directory) => Whereabouts::In(directory),
                 None if is_new => Whereabouts::New,
                 None => Whereabouts::Untold,

@@ -102,6 +102,8 @@ pub struct LogSpec {
 pub enum Whereabouts {
     /// It was never opened: any directory may have it.
     New,
+    /// It was never opened, and belongs in the directory with this id.
+    NewIn(Uuid),
     /// It may have been opened before, in a directory that was not told.
     Untold,
     /// The directory with this id.
@@ -115,8 +117,15 @@ impl Whereabouts {
     /// The id of the directory, where one was told.
     pub(crate) const fn directory(self) -> Option<Uuid> {
         match self {
-            Self::In(directory) | Self::Copied(Some(directory)) => Some(directory),
+            Self::NewIn(directory) | Self::In(directory) | Self::Copied(Some(directory)) => {
+                Some(directory)
+            }
             Self::New | Self::Untold | Self::Copied(None) => None,
         }
+    }
+
+    /// Whether the log may have records that no other replica has.
+    pub(crate) const fn may_be_needed(self) -> bool {
+        matches!(self, Self::Untold | Self::In(_))
     }
 }

@@ -120,7 +120,9 @@ pub(crate) async fn owner(path: &Path, id: Uuid) -> Result<Owner, StorageError> 
             Ok(Owner::Bent(damaged(format!("its topic id differs from {id} in a few bits"))))
         }
         Ok(found) => Ok(Owner::Other(found)),
-        Err(error) => Ok(Owner::Unreadable(damaged(error.to_string()))),
+        Err(error) => Ok(Owner::Unreadable(damaged(format!(
+            "{error}. If the records are those of a deleted topic of this name, move the directory away instead of repairing the file"
+        )))),
     }
 }
 

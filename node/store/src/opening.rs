@@ -104,7 +104,7 @@ impl Store {
     ) -> Result<Log, StorageError> {
         let shard = &self.0;
         let dir = &self.0.config.dirs[at];
-        let LogSpec { topic, id, config, leader_epoch, whereabouts: _ } = spec;
+        let LogSpec { topic, id, config, leader_epoch, whereabouts } = spec;
         shard.committers[at].journal.release_deleted(id, || !shard.closed.get()).await?;
         let (_permit, class) = shard.turn_to_open(at, id).await;
         let _opening = dir.progress().opening();
@@ -117,22 +117,9 @@ impl Store {
         if let Some(error) = dir.not_redone(&topic, id) {
             return Err(error);
         }
-        shard.bring_back(at, &topic, id).await?;
-        // Even where none is known: a deletion may have failed, and left its directory.
-        let mut exists = fs::exists(&path).await.map_err(StorageError::io(Action::Find, &path))?;
-        if exists {
-            match home::owner(&path, id.topic).await? {
-                Owner::This => {}
-                Owner::Bent(error) => return Err(error),
-                Owner::Unreadable(error) if home::is_written(&path).await? => return Err(error),
-                Owner::Nobody | Owner::Unreadable(_) => home::adopt(&path, id.topic).await?,
-                Owner::Other(found) => {
-                    let stray = shard.put_aside(at, &topic, id).await?;
-                    tracing::warn!(path = %path.display(), %found, wanted = %id.topic, renamed_to = %stray, "partition directory belongs to another topic of this name: renamed, not deleted");
-                    exists = false;
-                }
-            }
-        }
+        let is_undeleted = shard.bring_back(at, &topic, id).await?;
+        let may_be_needed = is_undeleted || whereabouts.may_be_needed();
+        let exists = shard.take_home(at, &topic, id, may_be_needed).await?;
         let stored =
             if exists { dir.offsets(&topic, id.index) } else { CheckpointOffsets::default() };
         let load::Loaded { opened, writer, unstored, is_stored, gave_up, cleaned, tombstones } =
@@ -270,6 +257,42 @@ impl Shard {
         self.config.dirs[at].path().join(names::partition_dir(topic, id.index))
     }
 
+    /// Puts aside a directory that has the partition's name, but not its log. Returns whether the log's own directory is there.
+    ///
+    /// Records without a readable topic id may be those of a deleted topic. They count as the log's own only if they `may_be_needed`.
+    async fn take_home(
+        &self,
+        at: usize,
+        topic: &str,
+        id: PartitionId,
+        may_be_needed: bool,
+    ) -> Result<bool, StorageError> {
+        let path = self.home(at, topic, id);
+        // Even where none is known: a deletion may have failed, and left its directory.
+        if !fs::exists(&path).await.map_err(StorageError::io(Action::Find, &path))? {
+            return Ok(false);
+        }
+        match home::owner(&path, id.topic).await? {
+            Owner::This => {}
+            Owner::Bent(error) => return Err(error),
+            Owner::Nobody | Owner::Unreadable(_)
+                if !may_be_needed && home::is_written(&path).await? =>
+            {
+                let stray = self.put_aside(at, topic, id).await?;
+                tracing::warn!(path = %path.display(), renamed_to = %stray, "partition directory has no topic id, and may be that of a deleted topic of this name: renamed, not deleted");
+                return Ok(false);
+            }
+            Owner::Unreadable(error) if home::is_written(&path).await? => return Err(error),
+            Owner::Nobody | Owner::Unreadable(_) => home::adopt(&path, id.topic).await?,
+            Owner::Other(found) => {
+                let stray = self.put_aside(at, topic, id).await?;
+                tracing::warn!(path = %path.display(), %found, wanted = %id.topic, renamed_to = %stray, "partition directory belongs to another topic of this name: renamed, not deleted");
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Which directory a partition is in or, if it is in none, should be in.
     async fn dir_of(&self, spec: &LogSpec) -> Result<usize, StorageError> {
         let dirs = &self.config.dirs;
@@ -392,7 +415,7 @@ impl Shard {
         }
         let may_begin = match told {
             Whereabouts::New => true,
-            Whereabouts::In(_) => false,
+            Whereabouts::NewIn(_) | Whereabouts::In(_) => false,
             Whereabouts::Untold | Whereabouts::Copied(_) => are_online,
         };
         if !may_begin {

@@ -210,15 +210,15 @@ impl Shard {
         Ok(chosen)
     }
 
-    /// Gives a kept log its name and its offsets again, if there is one. The caller has claimed the name.
+    /// Gives a kept log its name and its offsets again, if there is one. Returns whether there is. The caller has claimed the name.
     pub async fn bring_back(
         &self,
         at: usize,
         topic: &str,
         id: PartitionId,
-    ) -> Result<(), StorageError> {
+    ) -> Result<bool, StorageError> {
         let dir = &self.config.dirs[at];
-        let Some((path, kept)) = dir.kept().get(id) else { return Ok(()) };
+        let Some((path, kept)) = dir.kept().get(id) else { return Ok(false) };
         self.clear_home(at, topic, id).await?;
         dir.note(topic, id.index, kept.recovery_point, kept.start, kept.high_watermark);
         dir.checkpoint().await?;
@@ -230,7 +230,7 @@ impl Shard {
         if let Err(error) = fs::remove_file(&home.join(names::KEPT)).await {
             warn!(log = %home.display(), %error, "cannot remove {}; the file has no effect", names::KEPT);
         }
-        Ok(())
+        Ok(true)
     }
 }
 

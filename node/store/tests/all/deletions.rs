@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::common::*;
 use flowstone_runtime::local::oneshot;
-use flowstone_runtime::{sleep, spawn};
+use flowstone_runtime::{fs, sleep, spawn};
 use flowstone_store::{
     Log, LogConfig, LogDir, LogSpec, StorageError, Store, StoreConfig, Whereabouts,
 };
@@ -199,4 +199,57 @@ fn no_log_is_opened_elsewhere_while_its_directory_is_offline() {
             dir.close(1).await.unwrap();
         }
     });
+}
+
+/// A quiet journal keeps a file for long. Under a churn of topics, the file would keep each deleted log in memory.
+#[test]
+fn the_journal_does_not_keep_a_deleted_log_in_memory() {
+    live_in(1, |_, _| async move {
+        let (_dir, store) = store_in(Path::new("/data")).await;
+        for index in 0..10 {
+            let (log, ear) = open_at(&store, "topic", index, LogConfig::default()).await;
+            for number in 0..10 {
+                append(&log, batch(number, 100));
+                ear.until_durable(number as i64 + 1).await;
+                sleep(Duration::from_millis(20)).await;
+            }
+            store.delete(log).await.unwrap();
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(Rc::strong_count(&ear), 1, "log {index} still holds its watcher");
+        }
+        assert!(store.usage().commits.journaled > 0, "the journal had the records");
+    });
+}
+
+/// Records without a topic id may be the log's own, or those of a deleted topic of the same name.
+#[test]
+fn records_without_a_topic_id_are_put_aside_unless_they_may_be_needed() {
+    use Whereabouts::{Copied, In, New, NewIn, Untold};
+    let dir = Uuid(77);
+    for (whereabouts, begins) in [
+        (New, true),
+        (NewIn(dir), true),
+        (Copied(Some(dir)), true),
+        (In(dir), false),
+        (Untold, false),
+    ] {
+        live_in(1, move |control, machine| async move {
+            let home = Path::new("/data/topic-0");
+            fs::create_dir_all(home).await.unwrap();
+            fs::write_atomic(&home.join("partition.metadata"), vec![0; 43]).await.unwrap();
+            fs::write_atomic(&home.join("00000000000000000000.log"), vec![7; 99]).await.unwrap();
+            let (_dir, store) = store_in(Path::new("/data")).await;
+            let spec = LogSpec {
+                topic: "topic".into(),
+                id: PartitionId { topic: TOPIC, index: 0 },
+                config: Arc::new(LogConfig::default()),
+                leader_epoch: LeaderEpoch(0),
+                whereabouts,
+            };
+            let opened = store.open(spec, Rc::new(Ear::default())).await;
+            assert_eq!(opened.ok().map(|log| log.log_end()), begins.then_some(Offset::ZERO));
+            let (kept, _) = control.files(machine).into_iter().find(|it| it.1 == [7; 99]).unwrap();
+            assert_eq!(kept.to_string_lossy().contains("-stray/"), begins, "{whereabouts:?}");
+        });
+    }
 }

@@ -122,7 +122,8 @@ struct File<L> {
 /// What a file has of one log.
 #[derive(Clone, Debug)]
 struct Journaled<L> {
-    log: L,
+    /// `None` once the log is deleted. It needs no flush then, and the file must not keep it in memory.
+    log: Option<L>,
     oldest_segment: Offset,
     /// The offset after the log's last batch in this file.
     end: Offset,
@@ -195,7 +196,8 @@ impl<L> Books<L> {
 
     /// Notes that a closed log is being deleted.
     pub fn note_deleted(&mut self, log: u64, partition: PartitionId) {
-        if self.files.iter().any(|file| file.logs.contains_key(&log)) {
+        for journaled in self.files.iter_mut().filter_map(|file| file.logs.get_mut(&log)) {
+            journaled.log = None;
             self.deleted.insert(partition, log);
         }
     }

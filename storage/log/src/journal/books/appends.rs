@@ -128,8 +128,12 @@ impl<L: Clone> Books<L> {
         let file = &mut self.files[self.current];
         assert!(file.phase == Phase::InUse, "a file that is being emptied takes no append");
         for Part { id, log, segment, end, missing } in parts {
-            let first =
-                || Journaled { log: log.clone(), oldest_segment: segment, end, is_new: false };
+            let first = || Journaled {
+                log: Some(log.clone()),
+                oldest_segment: segment,
+                end,
+                is_new: false,
+            };
             let journaled = file.logs.entry(id).or_insert_with(first);
             assert!(journaled.oldest_segment <= segment, "a log goes back only after its cut");
             journaled.end = end;

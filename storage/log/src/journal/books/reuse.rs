@@ -53,9 +53,9 @@ pub(super) struct Erasure {
 }
 
 impl<L: Clone> Books<L> {
-    /// The logs of a file, each with the offset after its last batch there.
+    /// The logs of a file that are not deleted, each with the offset after its last batch there.
     pub fn logs_of(&self, at: usize) -> Vec<(L, Offset)> {
-        self.files[at].logs.values().map(|it| (it.log.clone(), it.end)).collect()
+        self.files[at].logs.values().filter_map(|it| Some((it.log.clone()?, it.end))).collect()
     }
 }
 
