@@ -6,6 +6,7 @@
 
 pub mod budget;
 pub mod cluster_view;
+pub mod deleted_topics;
 pub mod life;
 pub mod memory_balance;
 pub mod memory_plan;

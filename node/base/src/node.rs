@@ -1,5 +1,6 @@
 //! What every shard knows about this node. It is fixed once the node has started.
 
+use crate::deleted_topics::DeletedTopics;
 use crate::memory_balance::MemoryBalance;
 use crate::memory_plan::MemoryPlan;
 use crate::pause::Pause;
@@ -119,6 +120,8 @@ pub struct Status {
     pub references: std::sync::Mutex<flowstone_config::References>,
     /// Who uses which topic.
     pub users: Users,
+    /// The names of deleted topics.
+    pub deleted_topics: Arc<DeletedTopics>,
     /// Whether records flow through this broker.
     pub record_flow: RecordFlow,
     /// Whether this process has just been paused.
@@ -158,6 +161,7 @@ impl Default for Status {
             throttles: Arc::default(),
             cleaner: Cleaner::default(),
             references: std::sync::Mutex::default(),
+            deleted_topics: Arc::default(),
             users: Users::default(),
             record_flow: RecordFlow::default(),
             pause: Pause::default(),

@@ -10,7 +10,6 @@
 //! | [`replication`] | copies the logs of other leaders, and asks the controller for ISR changes |
 
 pub mod causes;
-pub mod deleted_topics;
 pub mod fetch;
 pub mod open_queue;
 pub mod partition;

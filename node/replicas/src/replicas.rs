@@ -2,7 +2,6 @@
 //!
 //! Opens the log of a partition and reports the result. `image_changes.rs` decides what a new image requires.
 
-use crate::deleted_topics::DeletedTopics;
 use crate::fetch::session::SessionIds;
 use crate::open_queue::OpenQueue;
 use crate::partition::Partition;
@@ -13,6 +12,7 @@ use crate::store_room::StoreRoom;
 use crate::traffic::add;
 use flowstone_base::Base;
 use flowstone_base::cluster_view::ClusterView;
+use flowstone_base::deleted_topics::DeletedTopics;
 use flowstone_base::refusal::Refusal;
 use flowstone_base::settings::TopicSettings;
 use flowstone_controller::told_directory;
@@ -42,7 +42,7 @@ pub struct Replicas {
     /// Leaders without an open log for which the controller may have been asked for a successor, with their epochs.
     stepping_down: RefCell<BTreeMap<PartitionId, LeaderEpoch>>,
     /// The names of deleted topics.
-    pub deleted_topics: DeletedTopics,
+    pub deleted_topics: Arc<DeletedTopics>,
     generation: Cell<u64>,
     visits: Cell<u64>,
     /// Whether the images have this process's registration. Until then, no replica is opened.
@@ -72,7 +72,7 @@ impl Replicas {
             offline: RefCell::default(),
             opening: RefCell::default(),
             stepping_down: RefCell::default(),
-            deleted_topics: DeletedTopics::default(),
+            deleted_topics: Arc::clone(&node.status.deleted_topics),
             generation: Cell::new(0),
             visits: Cell::new(0),
             follow_images: Cell::new(false),
