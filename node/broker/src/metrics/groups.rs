@@ -113,9 +113,7 @@ impl Scrape {
         self.by_group_and_topic(|group, name, all| {
             let Some(topic) = self.image.topics.named(name).map(|topic| topic.id) else { return };
             let mut longest = Some(0);
-            for Progress { partition: index, offset, lag } in
-                all.filter(|it| it.lag != Some(0) && it.offset >= 0)
-            {
+            for Progress { partition: index, offset, lag } in all.filter(|it| it.lag != Some(0)) {
                 let id = PartitionId { topic, index };
                 unread.add(id, offset, lag.map(|lag| offset + lag));
                 longest = lag.and(longest).map(|it| history.age(id, offset, now).as_secs().max(it));
@@ -164,11 +162,13 @@ impl Scrape {
         });
         for group in self.groups() {
             for (topic, offsets) in &group.committed {
-                if self.image.topics.named(topic).is_none() || offsets.is_empty() {
+                // A commit of -1 means that the group has no offset.
+                let mut offsets = offsets.iter().filter(|(_, offset)| *offset >= 0).peekable();
+                if self.image.topics.named(topic).is_none() || offsets.peek().is_none() {
                     continue;
                 }
                 let ends = ends.get(topic);
-                let mut progress = offsets.iter().map(|&(partition, offset)| {
+                let mut progress = offsets.map(|&(partition, offset)| {
                     let end = ends.and_then(|ends| ends.get(&partition));
                     Progress { partition, offset, lag: end.map(|end| (end - offset).max(0)) }
                 });

@@ -40,6 +40,17 @@ def metric(node, series):
         return float(dict(line.rsplit(" ", 1) for line in response.read().decode().splitlines())[series])
 
 
+def test_a_committed_offset_of_minus_one_is_no_lag(node):
+    with wire.Connection(node.port, HANG_SECONDS) as connection:
+        offsets = array([string("orders") + array([int32(0) + int64(-1) + string("")])])
+        reply = connection.ask(wire.OFFSET_COMMIT, 2, string("a") + int32(-1) + string("") + int64(-1) + offsets)
+        assert reply.take(reply.left())[-2:] == bytes(2)
+    assert metric(node, 'kafka_consumergroup_lag_sum{consumergroup="b",topic="orders"}') == 1
+    for series in 'lag{consumergroup="a",topic="orders",partition="0"}', 'lag_sum{consumergroup="a",topic="orders"}':
+        with pytest.raises(KeyError):
+            metric(node, f"kafka_consumergroup_{series}")
+
+
 @pytest.mark.whole
 def test_one_client_cannot_close_the_coordinators_to_others(node):
     def add_group(name):
