@@ -2,9 +2,11 @@
 
 For each loss it prints what was expected, what happened and how long it took. At the end every acknowledged record must be there, once and in order.
 The exit status is 0 if that holds, and if no gap exceeds its limit. Our goals and the gaps of Apache Kafka 4.3.1 are printed, and decide nothing.
+For a row that misses its goal, it prints the slow requests that the brokers have logged.
 BROKER=kafka shows the same on Apache Kafka. KEEP=1 leaves the directories and logs of the nodes.
 """
 
+import json
 import os
 import shutil
 import subprocess
@@ -15,6 +17,7 @@ import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from datetime import datetime
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "clients"))
@@ -51,6 +54,7 @@ class Gap:
     kafka: float | None  # Apache Kafka 4.3.1, if it was measured the same way.
     most: float  # More is a failure.
     seen: float = 0.0
+    during: tuple[float, float] = (0.0, 0.0)  # The row's start and end, by the wall clock.
 
 
 CONTROLLER_LOST = Gap(goal=0.1, kafka=0.1, most=1.0)
@@ -79,8 +83,9 @@ class Show:
         time.sleep(SETTLE_SECONDS)
         self.load.acks.mark()
         self.load.reads.mark()
+        began = time.time()
         yield
-        gap = Gap(limits.goal, limits.kafka, limits.most, self.load.acks.longest())
+        gap = Gap(limits.goal, limits.kafka, limits.most, self.load.acks.longest(), (began, time.time()))
         self.rows.append((title, gap, self.whole_seconds))
         say(f"longest gap between acknowledgements {gap.seen:.2f} s, between reads {self.load.reads.longest():.2f} s")
         if self.load.wrongs:
@@ -287,7 +292,27 @@ def show(cluster: Cluster, mounts: ExitStack) -> list[str]:
     say(f"{'':32}{'gap':>6}{'goal':>8}{'Apache Kafka':>15}{'whole again':>14}")
     for title, gap, whole in losses.rows:
         say(f"{title:32}{gap.seen:6.2f}{gap.goal:8.1f}{gap.kafka or '-':>15}{whole:14.2f}")
+    # Only now: a broker may log a slow request up to a minute later, or when it stops.
+    for title, gap, _ in losses.rows:
+        if gap.seen > gap.goal:
+            step(f"{title}: the goal was missed. The brokers' slow requests, with the seconds since the row began")
+            for line in slow_requests(cluster.brokers, *gap.during) or ["none was logged"]:
+                say(line)
     return losses.failures
+
+
+def slow_requests(nodes: Iterable[Node], began: float, ended: float) -> list[str]:
+    """The log lines of the slow requests that have ended within these times, in their order."""
+    found = []
+    for node in nodes:
+        for line in node.log.read_text(errors="replace").splitlines():
+            if '"message":"slow request: ' not in line:
+                continue
+            fields = json.loads(line)
+            at = datetime.fromisoformat(fields["timestamp"]).timestamp() - fields.get("ms_ago", 0) / 1000
+            if began <= at <= ended:
+                found.append((at, f"{at - began:6.2f} {node}: {fields['message']} ({fields.get('partition', 'no partition')})"))
+    return [line for _, line in sorted(found)]
 
 
 if __name__ == "__main__":
