@@ -10,7 +10,7 @@ pub(crate) const EXAMINED_NANOS_MIN: u64 = 5_000_000;
 /// The cause of a wait. Log directories are given by [`Log::dir_index`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Cause {
-    /// This shard was busy, or its thread did not run.
+    /// The shard with this index was busy, or its thread did not run.
     Shard(u16),
     /// A write or a flush in this log directory.
     Write(u16),
@@ -30,7 +30,7 @@ pub enum Cause {
     Transaction,
     /// The partition moves to another shard or another leader.
     Move,
-    /// Memory for a response, or the reads of another shard.
+    /// Memory for a response.
     Memory,
     /// Earlier requests of the same connection.
     EarlierRequests,
@@ -81,6 +81,13 @@ impl Cause {
         let stalled = stalled_since(from).saturating_sub(stalled_since(to));
         if stalled * 2 > to.since(from) { Self::Shard(shard_index() as u16) } else { self }
     }
+}
+
+/// The nanoseconds of a wait for `cause` that `began` then and ends now. `None` if there was no wait.
+#[inline]
+pub fn since(began: Instant, cause: Cause) -> Option<(u64, Cause)> {
+    let ended = turn_began();
+    (ended > began).then(|| (ended.0 - began.0, cause))
 }
 
 /// How many nanoseconds a read of `log` from `offset` has waited since it `began`, and for what. `None` if it has not waited.

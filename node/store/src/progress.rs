@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use flowstone_log::names;
 use flowstone_runtime::{
-    Buffer, File, Histogram, OpenOptions, PAGE_BYTES, now, sleep, spawn, turn_began,
+    Buffer, File, Histogram, OpenOptions, PAGE_BYTES, now, sleep, spawn, stalled_since, turn_began,
 };
 use flowstone_types::Instant;
 
@@ -213,11 +213,13 @@ impl LogDir {
         }
     }
 
-    /// How long the oldest running commit of any shard, or the test write, has been running.
+    /// How long the oldest running commit of any shard, or the test write, has been running. The time in which this shard did not
+    /// run is no evidence against the disk, and does not count.
     pub fn oldest_write_age(&self) -> Duration {
         let test = lock(&self.progress().test).running_since;
         let oldest = self.progress().oldest_commit().into_iter().chain(test).min();
-        oldest.map_or(Duration::ZERO, |began| now().since(began))
+        oldest
+            .map_or(Duration::ZERO, |began| now().since(began).saturating_sub(stalled_since(began)))
     }
 
     /// Whether fetches of any shard fail because a read hangs.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flowstone_runtime::{Histogram, turn_began};
-use flowstone_types::Instant;
+use flowstone_types::{Instant, Offset};
 
 use crate::dir::LogDir;
 use crate::log::{Inner, Log};
@@ -15,6 +15,8 @@ pub(crate) struct LastRoll {
     began: Instant,
     /// [`Instant::NEVER`] while they wait.
     ended: Instant,
+    /// Whether the log had no segment before.
+    is_first: bool,
 }
 
 /// The batches of a log wait for a new segment until this is dropped.
@@ -28,7 +30,8 @@ impl Inner {
         if !state.awaits_segment() || state.has_early_batches() {
             return None;
         }
-        state.group.last_roll = LastRoll { began: turn_began(), ended: Instant::NEVER };
+        let is_first = !state.writer.created && state.writer.base == Offset::ZERO;
+        state.group.last_roll = LastRoll { began: turn_began(), ended: Instant::NEVER, is_first };
         Some(Rolling(self))
     }
 }
@@ -42,8 +45,13 @@ impl Drop for Rolling<'_> {
 impl Log {
     /// For how much of this time its batches waited for its newest segment.
     pub fn rolled_between(&self, from: Instant, to: Instant) -> Duration {
-        let LastRoll { began, ended } = self.0.state.borrow().group.last_roll;
+        let LastRoll { began, ended, .. } = self.0.state.borrow().group.last_roll;
         ended.min(to).since(began.max(from))
+    }
+
+    /// Whether the wait of [`Log::rolled_between`] was for the first segment of a new log.
+    pub fn was_last_roll_first(&self) -> bool {
+        self.0.state.borrow().group.last_roll.is_first
     }
 
     /// The index of its log directory, for [`Store::dir`] on any shard.

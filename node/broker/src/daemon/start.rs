@@ -617,4 +617,5 @@ async fn drain(broker: Rc<Broker>) {
         sleep(DRAIN_LOOK).await;
     }
     broker.connections.for_each(|connection| connection.close());
+    broker.stages.log_left_out();
 }

@@ -170,7 +170,11 @@ impl Replication {
             let is_roll =
                 is_examined && log.rolled_between(began, durable) * 2 > durable.since(began);
             let dir = log.dir_index() as u16;
-            if is_roll { Cause::Roll(dir) } else { Cause::Write(dir) }
+            match is_roll {
+                true if log.was_last_roll_first() => Cause::NewLog,
+                true => Cause::Roll(dir),
+                false => Cause::Write(dir),
+            }
         } else {
             Cause::Move
         };

@@ -29,6 +29,8 @@ const FLUSHES_WINDOW: Duration = Duration::from_secs(20);
 const FLUSH_MEAN_MAX: Duration = Duration::from_millis(100);
 /// and if its flushes add up to this time. One late flush of an idle disk is no symptom.
 const FLUSHES_TIME_MIN: Duration = Duration::from_secs(5);
+/// The disks are looked at once a second. After a longer time than this, the node was paused.
+const LOOK_LATE: Duration = Duration::from_secs(2);
 
 /// An election takes less. A node that knows no active controller for longer logs that.
 const NO_LEADER_MAX: Duration = Duration::from_secs(10);
@@ -40,6 +42,7 @@ pub struct Watch {
     brokers: BTreeMap<NodeId, Runs>,
     /// The start of the current [`FLUSHES_WINDOW`], and the commits of each log directory until then.
     flushes: (Instant, Vec<CommitStats>),
+    looked_at: Instant,
     /// While there is no active controller: when that is logged next.
     no_leader_due: Option<Instant>,
 }
@@ -124,7 +127,12 @@ impl Watch {
 
     /// All shards share the record of a disk's progress, so only one of them `reports_hangs`.
     fn look_at_disks(&mut self, now: Instant, node: NodeId, store: &Store, reports_hangs: bool) {
-        if now.since(self.flushes.0) < FLUSHES_WINDOW {
+        // Flushes that a pause has interrupted end by the next look. That look begins a new window, and judges nothing.
+        if now.since(std::mem::replace(&mut self.looked_at, now)) > LOOK_LATE {
+            self.flushes = Default::default();
+            return;
+        }
+        if !self.flushes.1.is_empty() && now.since(self.flushes.0) < FLUSHES_WINDOW {
             return;
         }
         let next = (now, store.commits().map(|(_, commits)| commits).collect());

@@ -27,6 +27,7 @@ use crate::connections::client::Client;
 use crate::shard::Shard;
 use flowstone_access::Question;
 use flowstone_base::budget::Held;
+use flowstone_replicas::causes::Cause;
 use flowstone_replicas::fetch::partition_read::ReadResult;
 use flowstone_replicas::fetch::places::Places;
 use flowstone_replicas::fetch::session::PartitionKey;
@@ -51,6 +52,8 @@ pub struct Reads {
     pub has_waited: bool,
     /// For how long it has waited between its rounds.
     pub waited_nanos: u64,
+    /// The longest wait of a round for memory or for another shard, in nanoseconds.
+    pub longest_wait: Option<(u64, Cause)>,
 }
 
 /// Reads partitions until the limits are met. Errors and diverging logs end the wait at once.
@@ -77,6 +80,7 @@ pub async fn read(
     let mut is_extended = false;
     let mut has_waited = false;
     let mut waited_nanos = 0;
+    let mut longest_wait = None;
     loop {
         places.refresh(lookup.standpoint(&limits.reader));
         if lookup.sender == Sender::Consumer && permissions.needs_foresight() {
@@ -93,6 +97,7 @@ pub async fn read(
         if waiting.is_over() {
             return None;
         }
+        longest_wait = longest_wait.max(round.longest_wait());
         if !is_extended && round.only_awaits_store() {
             drop(round);
             let wait_ms = shard.view.config().settings.remote_fetch_wait_ms_max;
@@ -105,7 +110,7 @@ pub async fn read(
         if is_last {
             let found = places.due().filter_map(|place| place.found().ok());
             found.for_each(|found| client.touches(found.owner));
-            return Some(Reads { results, memory, has_waited, waited_nanos });
+            return Some(Reads { results, memory, has_waited, waited_nanos, longest_wait });
         }
         drop(memory);
         let resting = |read: ReadResult| read.ok().filter(|_| limits.is_session)?.resting();

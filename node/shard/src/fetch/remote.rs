@@ -2,12 +2,14 @@
 
 use crate::shard::Shard;
 use crate::shard_mail::Answer;
+use flowstone_replicas::causes::{self, Cause};
 use flowstone_replicas::fetch::memory::{Allowance, ResponseMemory, memory_for};
 use flowstone_replicas::fetch::partition_read::{Attempt, Room, read_partition};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::Wanted;
 use flowstone_replicas::fetch::tiered::wake_later;
 use flowstone_replicas::fetch::watch::WatchRef;
+use flowstone_runtime::turn_began;
 use flowstone_types::PartitionId;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -63,7 +65,8 @@ impl RemoteReads {
         self.by_owner.is_empty()
     }
 
-    /// Reads all partitions. `wants_all` says that the fetch waits even for partitions that have some records.
+    /// Reads all partitions. `wants_all` says that the fetch waits even for partitions that have some records. Also returns the
+    /// longest wait for a shard.
     ///
     /// The memory is divided before any shard is asked: evenly while nobody knows which partitions have records, and in the order
     /// of the response after that. A partition that needs more than its shard has got waits for its turn.
@@ -73,9 +76,10 @@ impl RemoteReads {
         reader: &Reader,
         wants_all: bool,
         memory: &mut ResponseMemory,
-    ) -> Vec<(usize, Attempt)> {
+    ) -> (Vec<(usize, Attempt)>, Option<(u64, Cause)>) {
         let count = self.by_owner.len();
-        let mut coming: Vec<Answer<Results>> = Vec::with_capacity(count);
+        let mut coming: Vec<(Cause, Answer<Results>)> = Vec::with_capacity(count);
+        let mut longest_wait = None;
         for (owner, reads) in self.by_owner {
             let first = &reads[0];
             let mut need = reads.iter().map(RemoteRead::need).sum::<usize>();
@@ -88,15 +92,20 @@ impl RemoteReads {
             let work = move |owner: &Rc<Shard>| {
                 read_here(Rc::clone(owner), reader, reads, allowed, wants_all)
             };
-            coming.push(shard.post(owner, work).await);
+            let cause = Cause::Shard(owner as u16);
+            let began = turn_began();
+            coming.push((cause, shard.post(owner, work).await));
+            longest_wait = longest_wait.max(causes::since(began, cause));
         }
         let mut all = Vec::new();
-        for answer in coming {
+        for (cause, answer) in coming {
+            let began = turn_began();
             let (attempts, rest) = answer.get().await;
+            longest_wait = longest_wait.max(causes::since(began, cause));
             memory.give_back(rest);
             all.extend(attempts);
         }
-        all
+        (all, longest_wait)
     }
 }
 
@@ -147,11 +156,17 @@ fn pass_on(
     wants_all: bool,
 ) -> Pin<Box<dyn Future<Output = Results>>> {
     Box::pin(async move {
+        let began = turn_began();
         shard.owners.settled(std::iter::once(read.id)).await;
+        let wait = causes::since(began, Cause::Move);
         let owner = shard.owners.of(read.id);
         let work = move |owner: &Rc<Shard>| {
             read_here(Rc::clone(owner), reader, vec![read], memory, wants_all)
         };
-        shard.call(owner, work).await
+        let (mut attempts, memory) = shard.call(owner, work).await;
+        for read in attempts.iter_mut().flat_map(|(_, attempt)| &mut attempt.result) {
+            read.wait = read.wait.max(wait);
+        }
+        (attempts, memory)
     })
 }

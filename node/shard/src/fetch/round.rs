@@ -8,6 +8,7 @@ use super::limits::FetchLimits;
 use super::remote::{RemoteRead, RemoteReads};
 use crate::shard::Shard;
 use flowstone_base::budget::Held;
+use flowstone_replicas::causes::{self, Cause};
 use flowstone_replicas::fetch::memory::{Allowance, ResponseBudgets, ResponseMemory};
 use flowstone_replicas::fetch::partition_read::{
     Again, Attempt, PartitionRead, ReadResult, read_partition,
@@ -17,6 +18,7 @@ use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::PartitionKey;
 use flowstone_replicas::fetch::tiered::wake_later;
 use flowstone_replicas::partition::Partition;
+use flowstone_runtime::turn_began;
 use flowstone_types::PartitionId;
 use flowstone_wire::ErrorCode;
 use std::iter::once;
@@ -36,6 +38,7 @@ pub struct Round<'a> {
     is_due: bool,
     /// Whether records are on their way from tiered storage.
     awaits_store: bool,
+    longest_wait: Option<(u64, Cause)>,
 }
 
 impl<'a> Round<'a> {
@@ -57,6 +60,7 @@ impl<'a> Round<'a> {
             memory: budgets.response(),
             is_due,
             awaits_store: false,
+            longest_wait: None,
         }
     }
 
@@ -86,6 +90,11 @@ impl<'a> Round<'a> {
         self.awaits_store && self.division.found() == 0 && !self.results.iter().any(ends_the_wait)
     }
 
+    /// Its longest wait for memory or for another shard, in nanoseconds.
+    pub const fn longest_wait(&self) -> Option<(u64, Cause)> {
+        self.longest_wait
+    }
+
     /// A result for each partition, and the memory of their records.
     pub fn into_results(self) -> (Vec<ReadResult>, Held) {
         (self.results, self.memory.held)
@@ -101,7 +110,9 @@ impl<'a> Round<'a> {
             self.leave_out(0).await;
             self.is_due = true;
             self.memory = self.budgets.response();
+            let began = turn_began();
             self.memory = self.budgets.response_with(bytes).await;
+            self.longest_wait = self.longest_wait.max(causes::since(began, Cause::Memory));
             self.pass(reader, once((index, None)), false).await;
             for index in index + 1..self.results.len() {
                 if self.results[index].as_ref().is_ok_and(PartitionRead::is_left_out) {
@@ -154,7 +165,9 @@ impl<'a> Round<'a> {
         }
         if !elsewhere.is_empty() {
             let reads = Box::pin(elsewhere.read(shard, reader, only_counts, &mut self.memory));
-            for (index, attempt) in reads.await {
+            let (attempts, longest_wait) = reads.await;
+            self.longest_wait = self.longest_wait.max(longest_wait);
+            for (index, attempt) in attempts {
                 self.take(index, attempt);
             }
         }

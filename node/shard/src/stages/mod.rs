@@ -70,11 +70,17 @@ impl Stages {
         let config = self.base.view.config();
         let slow = Duration::from_millis(config.settings.slow_request_ms.unsigned_abs().into());
         self.slow_nanos.set(if slow.is_zero() { u64::MAX } else { slow.as_nanos() as u64 });
+        self.slow.borrow_mut().log_due(now);
         self.slow.borrow_mut().expire(now);
         if now.since(self.window_began.get()) >= WINDOW {
             self.window_began.set(now);
             self.times.borrow_mut().begin_window();
         }
+    }
+
+    /// Logs the slowest requests that have no line yet. The shard calls this when it stops.
+    pub fn log_left_out(&self) {
+        self.slow.borrow_mut().log_due(Instant::NEVER);
     }
 
     /// The current times.

@@ -1,6 +1,8 @@
 //! Logs the requests above `flowstone.slow.request.ms`, and remembers them for the console.
 //!
 //! An overloaded broker has nothing but slow requests. So a request that is not logged builds no text.
+//!
+//! Invariant: a line tells of the slowest request since the last line of its kind and cause, and is logged within a minute.
 
 use super::names::Timed;
 use super::timeline::Wait;
@@ -15,6 +17,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use tracing::info;
+
+/// A request that is so many times as slow as that of the last line is logged at once.
+const WORSE_TIMES: u64 = 2;
 
 /// The slow requests since the start, by [`Cause::name`].
 pub type SlowCounts = BTreeMap<&'static str, u64>;
@@ -45,8 +50,12 @@ struct Recent {
     count: u64,
     /// When the next line may be logged.
     log_due: Instant,
+    /// The time of the request in the last line.
+    logged_nanos: u64,
     /// The requests since the last line.
-    left_out: u64,
+    unlogged: u64,
+    /// The slowest of them, and when it ended.
+    worst: Option<(Slow, Instant)>,
 }
 
 /// Knows the names of topics and of log directories.
@@ -66,31 +75,36 @@ impl SlowLog {
         let Slow { timed, nanos, wait, .. } = slow;
         let now = turn_began();
         *self.counts.entry(wait.cause.name()).or_default() += 1;
-        let first = Recent { latest: slow, at: now, count: 0, log_due: now, left_out: 0 };
-        let recent = self.recent.entry((timed, wait.cause)).or_insert(first);
+        let recent = self.recent.entry((timed, wait.cause)).or_insert(Recent {
+            latest: slow,
+            at: now,
+            count: 0,
+            log_due: now,
+            logged_nanos: 0,
+            unlogged: 0,
+            worst: None,
+        });
         recent.latest = slow;
         recent.at = now;
         recent.count += 1;
-        if now < recent.log_due {
-            recent.left_out += 1;
-            return;
+        recent.unlogged += 1;
+        if recent.worst.is_none_or(|(worst, _)| nanos > worst.nanos) {
+            recent.worst = Some((slow, now));
         }
-        recent.log_due = now.after(LOG_EVERY);
-        let left_out = std::mem::take(&mut recent.left_out);
-        let request = timed.name();
-        let [total_ms, wait_ms] = [nanos, wait.nanos].map(|it| it / 1_000_000);
-        info!(
-            stage = wait.stage.name(),
-            cause = wait.cause.name(),
-            partition = slow.partition_name(&self.names),
-            left_out,
-            "slow request: a {request} took {total_ms} ms, and waited {wait_ms} ms for {}",
-            slow.waited_for(&self.names)
-        );
+        if now >= recent.log_due || nanos >= WORSE_TIMES * recent.logged_nanos {
+            recent.log(&self.names);
+        }
     }
 
     pub fn expire(&mut self, now: Instant) {
         self.recent.retain(|_, recent| now.since(recent.at) < KEPT);
+    }
+
+    /// Logs the slowest requests that were left out, if their lines are due by `until`.
+    pub fn log_due(&mut self, until: Instant) {
+        for recent in self.recent.values_mut().filter(|it| it.log_due <= until) {
+            recent.log(&self.names);
+        }
     }
 
     pub fn report(&self) -> Vec<SlowRequests> {
@@ -105,6 +119,29 @@ impl SlowLog {
             ..SlowRequests::default()
         };
         self.recent.values().map(report).collect()
+    }
+}
+
+impl Recent {
+    /// Logs the slowest request since the last line, if there is one.
+    fn log(&mut self, names: &Names) {
+        let Some((slow, ended)) = self.worst.take() else { return };
+        let Slow { timed, nanos, wait, .. } = slow;
+        let now = turn_began();
+        self.log_due = now.after(LOG_EVERY);
+        self.logged_nanos = nanos;
+        let left_out = std::mem::take(&mut self.unlogged) - 1;
+        let request = timed.name();
+        let [total_ms, wait_ms] = [nanos, wait.nanos].map(|it| it / 1_000_000);
+        info!(
+            stage = wait.stage.name(),
+            cause = wait.cause.name(),
+            partition = slow.partition_name(names),
+            left_out,
+            ms_ago = now.since(ended).as_millis() as u64,
+            "slow request: a {request} took {total_ms} ms, and waited {wait_ms} ms for {}",
+            slow.waited_for(names)
+        );
     }
 }
 
@@ -129,7 +166,7 @@ impl Slow {
             (Cause::NewLog, _) => "the log of a new partition".into(),
             (Cause::Transaction, _) => "the transaction coordinator".into(),
             (Cause::Move, _) => "a partition that moved to another shard or leader".into(),
-            (Cause::Memory, _) => "memory for its response, or for another shard".into(),
+            (Cause::Memory, _) => "memory for its response".into(),
             (Cause::EarlierRequests, _) => "earlier requests of its connection".into(),
             (Cause::Peer, Some(peer)) => format!("{} to read the response", peer.ip()),
             (Cause::Peer, None) => "the client to read the response".into(),

@@ -197,8 +197,15 @@ impl Control {
         with(|state| {
             let home = &mut state.machines[machine.0];
             home.paused_at = state.now;
+            home.paused_shard = None;
             home.paused_until = state.now + length.as_nanos() as u64;
         });
+    }
+
+    /// The same for one shard, like a thread that gets no CPU.
+    pub fn pause_shard(&self, machine: MachineId, shard: usize, length: Duration) {
+        self.pause(machine, length);
+        with(|state| state.machines[machine.0].paused_shard = Some(shard));
     }
 
     /// Calls `watcher` each time after a task has run on the shard whose code runs now, until the process ends.

@@ -135,7 +135,7 @@ fn poll(waker: &Arc<TaskWaker>) {
     let task = waker.task;
     let taken = with(|state| {
         let Task { home, future, .. } = waker.find(&mut state.tasks)?;
-        let paused_until = state.machines[home.machine].paused_until;
+        let paused_until = state.machines[home.machine].pause_end(home.shard);
         if paused_until > state.now {
             state.schedule(paused_until, Event::Wake(Waker::from(Arc::clone(waker))));
             return None;

@@ -69,6 +69,8 @@ pub struct Machine {
     pub paused_until: u64,
     /// When that pause began.
     pub paused_at: u64,
+    /// The only shard that this pause stops, if it does not stop all.
+    pub paused_shard: Option<usize>,
     /// See `Control::after_each_step`. By shard.
     pub watchers: Vec<Option<Rc<dyn Fn()>>>,
     pub next_port: u16,
@@ -76,6 +78,13 @@ pub struct Machine {
     pub record: Option<Recording>,
     /// See `Control::mark`.
     pub mark: u64,
+}
+
+impl Machine {
+    /// When the last pause of a shard ends.
+    pub fn pause_end(&self, shard: usize) -> u64 {
+        if self.paused_shard.is_none_or(|paused| paused == shard) { self.paused_until } else { 0 }
+    }
 }
 
 /// The next `times` operations of a kind on files whose path contains `path` fail.
@@ -148,6 +157,7 @@ impl State {
             clock_guards: BTreeMap::new(),
             paused_until: 0,
             paused_at: 0,
+            paused_shard: None,
             watchers: Vec::new(),
             next_port: 32_768,
             record: None,
@@ -322,6 +332,6 @@ pub fn paused_since(since: Instant) -> Duration {
     let here = here();
     with(|state| {
         let machine = &state.machines[here.machine];
-        Instant(machine.paused_until).since(since.max(Instant(machine.paused_at)))
+        Instant(machine.pause_end(here.shard)).since(since.max(Instant(machine.paused_at)))
     })
 }

@@ -4,11 +4,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::cluster::{Cluster, PATIENCE};
-use super::health::TIMEOUTS;
+use super::health::{TIMEOUTS, slow_drive};
+use crate::space::Asker;
 use flowstone_runtime::{sleep, spawn};
 use flowstone_simulator::client::{
-    Client, fetch_request, one_record, produce_error, produce_request,
+    Client, create_request, fetch_request, one_record, produce_error, produce_request,
 };
+use flowstone_wire::messages::DescribeLogDirsRequest;
+use flowstone_wire::symptoms::{Kind, Symptoms};
 
 /// Three times `flowstone.slow.request.ms`.
 const DELAY: Duration = Duration::from_millis(300);
@@ -93,6 +96,102 @@ fn a_slow_drive_is_named_once_and_a_waiting_fetch_is_not() {
                 .collect::<Vec<_>>()
         };
         assert_eq!([long_stages("Produce"), long_stages("FetchConsumer")], [["local"], ["remote"]]);
+    });
+}
+
+/// The second request is not twice as slow as the first, so its line waits. The fourth is.
+#[test]
+fn the_slowest_request_that_was_left_out_is_logged() {
+    play(async |cluster| {
+        let mut scene = Scene::new(cluster).await;
+        let control = scene.cluster.control.clone();
+        let machine = scene.cluster.node(scene.leader).machine;
+        let logged_ms = || {
+            let trace = control.trace();
+            let times = trace.lines().filter_map(|it| it.split_once("a FetchConsumer took "));
+            times
+                .map(|(_, rest)| {
+                    rest.split(' ').next().unwrap().parse::<u64>().unwrap() / 100 * 100
+                })
+                .collect::<Vec<_>>()
+        };
+        let mut fetch_after = async |ms| {
+            sleep(Duration::from_millis(50)).await;
+            control.pause(machine, Duration::from_millis(ms));
+            scene.fetch(0, 1).await;
+        };
+        for ms in [350, 550, 250] {
+            fetch_after(ms).await;
+        }
+        assert_eq!(logged_ms(), [300]);
+        sleep(Duration::from_secs(61)).await;
+        assert_eq!(logged_ms().last(), Some(&500));
+        fetch_after(1_250).await;
+        assert_eq!(logged_ms().last(), Some(&1_200));
+    });
+}
+
+/// The flush that the pause interrupts is as old as the pause.
+#[test]
+fn a_pause_of_the_node_is_no_symptom_of_its_disk() {
+    play(async |cluster| {
+        let mut scene = Scene::new(cluster).await;
+        let cluster = Rc::clone(&scene.cluster);
+        let leader = scene.leader;
+        sleep(Duration::from_secs(21)).await;
+        cluster.set_latency(leader, Duration::from_millis(20));
+        spawn(async move {
+            drop(scene.client.ask(8, &produce_request("t", 0, one_record(b"v"))).await);
+        });
+        sleep(Duration::from_millis(10)).await;
+        cluster.control.pause(cluster.node(leader).machine, Duration::from_secs(21));
+        sleep(Duration::from_secs(45)).await;
+        let symptoms = cluster.symptoms(leader).await.all;
+        assert!(symptoms.iter().all(|it| it.kind != Kind::SlowDisk as i8), "{symptoms:?}");
+    });
+}
+
+/// A broker with two shards, and a topic with a partition on each.
+fn with_two_shards(story: impl AsyncFnOnce(&Asker, Client) + 'static) {
+    Asker::play(1, async |broker, _, _| {
+        let mut client = broker.start(2, &[]).await;
+        client.ask(5, &create_request("t", 2, 1, &[])).await.unwrap();
+        sleep(Duration::from_millis(100)).await;
+        story(broker, client).await;
+    });
+}
+
+async fn waited_for(client: &mut Client) -> Vec<String> {
+    let response = client.ask(4, &Symptoms::ask(DescribeLogDirsRequest::default())).await.unwrap();
+    let mut all: Vec<_> =
+        Symptoms::of(&response).unwrap().slow.into_iter().map(|it| it.waited_for).collect();
+    all.sort();
+    all
+}
+
+/// One of the two shards has the connection, and waits for the other.
+#[test]
+fn a_fetch_that_waits_for_another_shard_names_that_shard() {
+    with_two_shards(async |broker, mut client| {
+        let mut request = fetch_request("t", 0, 0).with_max_wait_ms(0);
+        let other = request.topics[0].partitions[0].clone().with_partition(1);
+        request.topics[0].partitions.push(other);
+        for shard in 0..2 {
+            sleep(Duration::from_millis(50)).await;
+            broker.0.control.pause_shard(broker.0.machine, shard, DELAY);
+            client.ask(11, &request).await.unwrap();
+        }
+        let shards = [0, 1].map(|shard| format!("shard {shard}, which was busy or stopped"));
+        assert_eq!(waited_for(&mut client).await, shards);
+    });
+}
+
+#[test]
+fn the_first_segment_of_a_new_log_is_no_roll() {
+    with_two_shards(async |broker, mut client| {
+        broker.0.control.set_disk_faults(broker.0.machine, slow_drive(Duration::from_millis(25)));
+        client.ask(8, &produce_request("t", 0, one_record(b"v"))).await.unwrap();
+        assert_eq!(waited_for(&mut client).await, ["the log of a new partition"]);
     });
 }
 
