@@ -181,6 +181,8 @@ impl<W: Work> Drive<W> {
                         epoll::delete(&self.epoll, io::stdin())?;
                         end = Some(Instant::now());
                     }
+                    // An order may have given a connection work.
+                    self.fill_all()?;
                     continue;
                 }
                 let lane = lane as usize;

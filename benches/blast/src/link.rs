@@ -14,20 +14,28 @@ use crate::login::Login;
 
 /// How connections are made.
 pub struct Dialer {
-    address: String,
+    /// The bootstrap servers.
+    addresses: Vec<String>,
     tls: Option<ClientTls>,
     login: Option<Login>,
 }
 
 impl Dialer {
     /// With `ca`, connections have TLS. No session is resumed: each has a full handshake.
-    pub fn new(address: &str, ca: Option<&Path>, login: Option<Login>) -> Result<Self> {
-        Ok(Self { address: address.to_owned(), tls: ca.map(trusting).transpose()?, login })
+    pub fn new(addresses: &str, ca: Option<&Path>, login: Option<Login>) -> Result<Self> {
+        let addresses = addresses.split(',').map(|address| address.trim().to_owned()).collect();
+        Ok(Self { addresses, tls: ca.map(trusting).transpose()?, login })
     }
 
-    /// A connection that is ready for requests.
+    pub fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
+    /// A connection that is ready for requests, to the first bootstrap server that can be reached.
     pub fn connect(&self) -> Result<Link> {
-        self.connect_to(&self.address)
+        let (last, others) = self.addresses.split_last().expect("a split has a part");
+        let link = others.iter().find_map(|address| self.connect_to(address).ok());
+        link.map_or_else(|| self.connect_to(last), Ok)
     }
 
     /// The same to another broker of the cluster.
@@ -38,6 +46,7 @@ impl Dialer {
         let mut link = Link { stream, tls: None };
         if let Some(tls) = &self.tls {
             let host = address.rsplit_once(':').context("expected HOST:PORT")?.0;
+            let host = host.trim_matches(['[', ']']);
             link.tls = Some(Box::new(tls.connect(host)?));
             link.handshake().context("TLS handshake")?;
         }

@@ -1,10 +1,12 @@
 //! `flowstone-blast`: the load generator of benches/compare. It takes little CPU time, so that the
 //! broker limits the results.
 
+mod cluster;
 mod coordinated;
 mod counts;
 mod drive;
 mod feed;
+mod host;
 mod keyed;
 mod link;
 mod login;
@@ -29,7 +31,7 @@ use keyed::Keyed;
 use link::{Dialer, Link};
 use login::Login;
 use requests::{BatchShape, FetchShape};
-use stream::{Clients, Stream};
+use stream::{Batching, Clients, Stream};
 use work::{Fetch, FetchMode, Frames, Produce, Target, Touch};
 
 /// Drives a Kafka-compatible broker with frames that were built before, on one thread.
@@ -108,7 +110,7 @@ enum What {
     /// Produces keyed records of 1 KiB to an empty topic of a cluster, and consumes them. Measures from the time at which a record was due.
     ///
     /// It begins idle. The lines `rate N`, `rate max` and `rate 0` on standard input set the records a second of all clients. The
-    /// answer to `latencies` has their histogram since the last such line.
+    /// answer to `latencies` has their histograms since the last such line. `pause` and `resume` stop and start the consumers.
     Stream {
         #[command(flatten)]
         broker: Broker,
@@ -117,12 +119,32 @@ enum What {
         /// The number of producers, and of consumers, in all processes together.
         #[arg(long, default_value = "4")]
         clients: NonZeroUsize,
-        /// The number of processes on this host that share the clients.
+        /// The number of processes that share the clients.
         #[arg(long, default_value = "1")]
         processes: NonZeroUsize,
         /// The number of this process, from 0.
         #[arg(long, default_value_t = 0)]
         process: usize,
+        /// The number of this host. A latency counts only for the records of the same host, which has the same clock.
+        #[arg(long, default_value_t = 0)]
+        host: u8,
+        #[command(flatten)]
+        batching: Batching,
+    },
+    /// Sends 50 records a second to each partition, and follows its leader. Each line of standard input is answered with the longest gap.
+    Probe {
+        #[command(flatten)]
+        topics: Topics,
+    },
+    /// Prints the brokers, whether each partition of the topic is served, and the size of its smallest ISR.
+    Status {
+        #[command(flatten)]
+        topics: Topics,
+    },
+    /// Prints the id of the active controller.
+    Controller {
+        #[command(flatten)]
+        broker: Broker,
     },
     /// Makes new connections, each for one ApiVersions after its handshake and login.
     Connect {
@@ -146,6 +168,8 @@ enum What {
         topics: Topics,
         #[arg(long, default_value_t = 16)]
         partitions: i32,
+        #[arg(long, default_value_t = 1)]
+        replicas: i16,
         /// Topic configs.
         #[arg(long, value_name = "KEY=VALUE")]
         config: Vec<String>,
@@ -160,11 +184,14 @@ enum What {
         #[arg(long, default_value_t = 1 << 40)]
         bytes_max: u64,
     },
+    #[command(flatten)]
+    OnHost(host::OnHost),
 }
 
 #[derive(Args)]
 #[command(group(ArgGroup::new("secret").args(["password", "password_file"]).requires("user")))]
 struct Broker {
+    /// The bootstrap servers, by comma.
     #[arg(long, default_value = "127.0.0.1:9092")]
     address: String,
     /// With TLS: the PEM file of the CA that has signed the broker's certificate.
@@ -288,25 +315,34 @@ fn run() -> Result<()> {
             let work = Keyed::new(topic, keys, records, value_bytes, now_ms()?);
             Drive::new(common.topics.connect(1)?, work, common.plan(None))?.run()?.tell()?;
         }
-        What::Stream { broker, topic, clients, processes, process } => {
+        What::Stream { broker, topic, clients, processes, process, host, batching } => {
             let own = (process..clients.get()).step_by(processes.get()).collect();
-            let clients = Clients { count: clients.get(), own };
+            let clients = Clients { count: clients.get(), own, host, batching };
             let (work, links) = Stream::connect(&broker.dialer()?, &topic, clients)?;
-            let in_flight = stream::IN_FLIGHT_MAX;
+            let in_flight = batching.in_flight.into();
             let plan = Plan { in_flight, rate: None, spin: false, run_time: None };
             Drive::new(links, work, plan)?.run()?.tell()?;
+        }
+        What::Probe { topics } => cluster::probe(topics.broker.dialer()?, &topics.topic)?,
+        What::Status { topics } => {
+            println!("{}", cluster::status(&topics.broker.dialer()?, &topics.topic)?);
+        }
+        What::Controller { broker } => {
+            let reply = broker.dialer()?.connect()?.ask(&requests::describe_quorum())?;
+            println!("{}", serde_json::json!({ "id": requests::active_controller(&reply)? }));
         }
         What::Connect { broker, at_once, rate } => storm::run(&broker.dialer()?, at_once, rate)?,
         What::Ends { topics } => {
             let mut records = 0;
             for topic in topics.names() {
                 let found = requests::topic(&topics.ask(&requests::metadata(&topic))?)?;
-                let reply = topics.ask(&requests::list_ends(&topic, found.partitions))?;
+                let partitions: Vec<_> = (0..found.partitions).collect();
+                let reply = topics.ask(&requests::list_ends(&topic, &partitions))?;
                 records += requests::ends(&reply)?;
             }
             println!("{}", serde_json::json!({ "records": records }));
         }
-        What::Create { topics, partitions, config } => {
+        What::Create { topics, partitions, replicas, config } => {
             let pair = |text: &String| {
                 let (key, value) = text.split_once('=').context("expected KEY=VALUE")?;
                 Ok((key.to_owned(), value.to_owned()))
@@ -317,6 +353,7 @@ fn run() -> Result<()> {
                 requests::created(&topics.ask(&requests::create_topics(
                     &[topic],
                     partitions,
+                    replicas,
                     &configs,
                 ))?)?;
             }
@@ -325,6 +362,7 @@ fn run() -> Result<()> {
             requests::deleted(&topics.ask(&requests::delete_topics(&topics.names()))?)?;
         }
         What::Feed { bytes_max } => feed::run(bytes_max)?,
+        What::OnHost(what) => what.run()?,
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The requests that are sent, and how their replies are read: produce v13 and fetch v13 (topics by id, as Kafka 4.3's own clients
 //! send them), produce v9 (topics by name), Metadata v12, ListOffsets v7, CreateTopics v7, DeleteTopics v6, ApiVersions v3,
-//! SaslHandshake v1, SaslAuthenticate v2, InitProducerId v4.
+//! SaslHandshake v1, SaslAuthenticate v2, InitProducerId v4, DescribeQuorum v0.
 //!
 //! Pure: bytes in, bytes out. A produce frame is built once and sent as it is, again and again: its correlation id is its own
 //! number, and replies come in order, so nothing in it changes from one sending to the next.
@@ -433,6 +433,8 @@ pub struct Topic {
     pub partitions: i32,
     /// Each partition with its leader, in order.
     pub leaders: Vec<(i32, i32)>,
+    /// The size of the smallest ISR, if there is a partition.
+    pub isr_min: Option<usize>,
     /// The first error among the topic's and its partitions', if not 0.
     pub error: i16,
 }
@@ -457,27 +459,58 @@ pub fn topic(reply: &[u8]) -> Result<Topic> {
     reader.raw(1)?;
     let partitions = reader.length()?.unwrap_or(0);
     let mut leaders = Vec::new();
+    let mut isr_sizes = Vec::new();
     for _ in 0..partitions {
         let own = reader.i16()?;
         error = if error == 0 { own } else { error };
         leaders.push((reader.i32()?, reader.i32()?));
         reader.i32()?;
-        for _ in 0..3 {
-            let count = reader.length()?.unwrap_or(0);
-            reader.raw(4 * count)?;
-        }
+        skip_brokers(&mut reader)?; // The replicas.
+        isr_sizes.push(skip_brokers(&mut reader)?);
+        skip_brokers(&mut reader)?; // Those that are offline.
         reader.tags()?;
     }
     leaders.sort_unstable();
-    Ok(Topic { brokers, id, partitions: partitions as i32, leaders, error })
+    let isr_min = isr_sizes.into_iter().min();
+    Ok(Topic { brokers, id, partitions: partitions as i32, leaders, isr_min, error })
 }
 
-/// Asks for the end offset of each of a topic's partitions.
-pub fn list_ends(topic: &str, partitions: i32) -> Bytes {
+/// Returns the length of a list of broker ids.
+fn skip_brokers(reader: &mut Reader<'_>) -> Result<usize> {
+    let count = reader.length()?.unwrap_or(0);
+    reader.raw(4 * count)?;
+    Ok(count)
+}
+
+/// Asks for the state of the metadata quorum.
+pub fn describe_quorum() -> Bytes {
+    request(55, 0, 1, |out| {
+        out.uvarint(2).string("__cluster_metadata").uvarint(2).i32(0).tags().tags().tags();
+    })
+}
+
+/// The id of the active controller in a reply to [`describe_quorum`].
+pub fn active_controller(reply: &[u8]) -> Result<i32> {
+    let mut reader = Reader(reply);
+    reader.i32()?;
+    reader.tags()?;
+    let error = reader.i16()?;
+    ensure!(error == 0, "DescribeQuorum: error code {error}");
+    one(reader.length()?)?;
+    reader.bytes()?;
+    one(reader.length()?)?;
+    reader.i32()?;
+    let error = reader.i16()?;
+    ensure!(error == 0, "DescribeQuorum: error code {error}");
+    reader.i32()
+}
+
+/// Asks for the end offsets of these partitions.
+pub fn list_ends(topic: &str, partitions: &[i32]) -> Bytes {
     const LATEST: i64 = -1;
     request(2, 7, 1, |out| {
-        out.i32(-1).i8(0).uvarint(2).string(topic).uvarint(partitions as u64 + 1);
-        for partition in 0..partitions {
+        out.i32(-1).i8(0).uvarint(2).string(topic).uvarint(partitions.len() as u64 + 1);
+        for &partition in partitions {
             out.i32(partition).i32(-1).i64(LATEST).tags();
         }
         out.tags().tags();
@@ -507,12 +540,18 @@ pub fn ends(reply: &[u8]) -> Result<i64> {
 /// How long the broker may take over topics.
 const TOPICS_TIMEOUT_MS: i32 = 60_000;
 
-/// Creates topics with one replica.
-pub fn create_topics(topics: &[String], partitions: i32, configs: &[(String, String)]) -> Bytes {
+/// Creates topics.
+pub fn create_topics(
+    topics: &[String],
+    partitions: i32,
+    replicas: i16,
+    configs: &[(String, String)],
+) -> Bytes {
     request(19, 7, 1, |out| {
         out.uvarint(topics.len() as u64 + 1);
         for topic in topics {
-            out.string(topic).i32(partitions).i16(1).uvarint(1).uvarint(configs.len() as u64 + 1);
+            out.string(topic).i32(partitions).i16(replicas).uvarint(1);
+            out.uvarint(configs.len() as u64 + 1);
             for (key, value) in configs {
                 out.string(key).string(value).tags();
             }

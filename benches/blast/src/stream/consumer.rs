@@ -2,11 +2,10 @@
 //!
 //! It reads from offset 0, and checks that no offset is missing or repeated. It belongs to no group, and commits no offsets.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 
+use super::Key;
 use crate::requests::{FetchShape, Position, Session, TopicId, batches, fetch, fetched};
 
 /// The defaults of `fetch.max.wait.ms` and `max.partition.fetch.bytes`.
@@ -39,8 +38,8 @@ impl Consumer {
         Some(fetch(0, self.session, self.topic, asked, SHAPE))
     }
 
-    /// Reads a response, and passes on when each record was due. Returns the error code of a partition, or 0.
-    pub fn reply(&mut self, reply: &[u8], mut each: impl FnMut(Duration)) -> Result<i16> {
+    /// Reads a response, and passes on the key of each record. Returns the error code of a partition, or 0.
+    pub fn reply(&mut self, reply: &[u8], mut each: impl FnMut(Key)) -> Result<i16> {
         let mut error = 0;
         self.changed.clear();
         let session_id = fetched(reply, |part| {
@@ -62,7 +61,7 @@ impl Consumer {
                 );
                 batch.each_record(|key, _| {
                     let key = key.try_into().context("a record of another producer")?;
-                    each(Duration::from_nanos(u64::from_be_bytes(key)));
+                    each(Key::decode(key));
                     Ok(())
                 })?;
                 position.offset = batch.next_offset();
@@ -80,16 +79,20 @@ impl Consumer {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::requests::{BatchProducer, batch_of, record};
     use crate::wire::Writer;
 
     const TOPIC: TopicId = [1; 16];
 
-    /// A response with one record of partition 4, which was due at 9 ns.
+    const KEY: Key = Key { host: 3, due: Duration::from_hours(100_000) };
+
+    /// A response with one record of partition 4.
     fn response(session_id: i32, offset: i64) -> Vec<u8> {
         let mut records = Writer::default();
-        record(&mut records, 0, Some(&9_u64.to_be_bytes()), b"value");
+        record(&mut records, 0, Some(&KEY.encode()), b"value");
         let mut batch = batch_of(&records, 1, BatchProducer::NONE, 0);
         batch[..8].copy_from_slice(&offset.to_be_bytes());
         let mut reply = Writer::default();
@@ -115,7 +118,7 @@ mod tests {
             let expected = request(Session { id: 77, epoch }, &[(4, epoch.into())]);
             assert_eq!(consumer.request(), Some(expected));
         }
-        assert_eq!(times, [Duration::from_nanos(9); 2]);
+        assert_eq!(times, [KEY; 2]);
     }
 
     #[test]

@@ -1,9 +1,11 @@
 //! The keyed load: producers and consumers of one topic on all brokers of a cluster, and the latency from one to the other.
 //!
 //! A record's key is the time at which it was due, by the host's monotonic clock. So its latency includes every wait, also in a
-//! full producer. Several processes of one host can share the clients, because they have the same clock.
+//! full producer. The clocks of two hosts differ, so a consumer takes latencies only from the records of its own host. The partitions
+//! are random, which makes those records a fair sample.
 //!
-//! The orders on standard input are `rate N` (records a second of all processes), `rate max`, `rate 0` and `latencies`.
+//! The orders on standard input are `rate N` (records a second of all processes), `rate max`, `rate 0`, `latencies`,
+//! `pause` and `resume`.
 
 mod consumer;
 mod producer;
@@ -23,7 +25,7 @@ use crate::drive::Work;
 use crate::link::{Dialer, Link};
 use crate::requests::{self, Topic};
 use consumer::Consumer;
-pub use producer::IN_FLIGHT_MAX;
+pub use producer::Batching;
 use producer::Producer;
 use schedule::Schedule;
 
@@ -36,6 +38,29 @@ pub struct Clients {
     /// The number of producers, and of consumers.
     pub count: usize,
     pub own: Vec<usize>,
+    pub host: u8,
+    pub batching: Batching,
+}
+
+/// The key of a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Key {
+    /// The producer's host.
+    host: u8,
+    due: Duration,
+}
+
+impl Key {
+    fn encode(self) -> [u8; 8] {
+        let mut bytes = (self.due.as_micros() as u64).to_be_bytes();
+        bytes[0] = self.host;
+        bytes
+    }
+
+    fn decode(mut bytes: [u8; 8]) -> Self {
+        let host = std::mem::take(&mut bytes[0]);
+        Self { host, due: Duration::from_micros(u64::from_be_bytes(bytes)) }
+    }
 }
 
 /// What a connection does.
@@ -52,7 +77,10 @@ pub struct Stream {
     consumers: Vec<Consumer>,
     roles: Vec<Role>,
     consumed: u64,
+    is_paused: bool,
     latency_us: Histogram<u64>,
+    /// For each request, from the time at which its oldest record was due until its response.
+    acknowledged_us: Histogram<u64>,
 }
 
 impl Stream {
@@ -82,10 +110,28 @@ impl Stream {
             }
             let id =
                 retried(|| requests::producer_id(&bootstrap.ask(&requests::init_producer())?))?;
-            producers.push(Producer::new(name, id, &led, client as u64));
+            producers.push(Producer::new(
+                name,
+                id,
+                &led,
+                client as u64,
+                clients.host,
+                clients.batching,
+            ));
         }
         let latency_us = Histogram::new(2).expect("two digits are allowed");
-        Ok((Self { clients, producers, consumers, roles, consumed: 0, latency_us }, links))
+        let acknowledged_us = latency_us.clone();
+        let stream = Self {
+            clients,
+            producers,
+            consumers,
+            roles,
+            consumed: 0,
+            is_paused: false,
+            latency_us,
+            acknowledged_us,
+        };
+        Ok((stream, links))
     }
 
     fn set_rate(&mut self, rate: &str) -> Result<()> {
@@ -109,18 +155,24 @@ impl Work for Stream {
             Role::Produce { producer, broker } => {
                 self.producers[producer].request(broker, now(), wall_clock_ms())
             }
+            Role::Fetch { .. } if self.is_paused => None,
             Role::Fetch { consumer } => self.consumers[consumer].request(),
         }
     }
 
     fn reply(&mut self, lane: usize, reply: &[u8]) -> Result<Counted> {
         match self.roles[lane] {
-            Role::Produce { producer, broker } => self.producers[producer].reply(broker, reply),
+            Role::Produce { producer, broker } => {
+                let (counted, due) = self.producers[producer].reply(broker, reply)?;
+                record(&mut self.acknowledged_us, now().saturating_sub(due));
+                Ok(counted)
+            }
             Role::Fetch { consumer } => {
                 let now = now();
-                let error = self.consumers[consumer].reply(reply, |due| {
-                    let latency_us = now.saturating_sub(due).as_micros() as u64;
-                    self.latency_us.record(latency_us).expect("the histogram grows");
+                let error = self.consumers[consumer].reply(reply, |key| {
+                    if key.host == self.clients.host {
+                        record(&mut self.latency_us, now.saturating_sub(key.due));
+                    }
                     self.consumed += 1;
                 })?;
                 Ok(Counted { error, ..Counted::default() })
@@ -138,14 +190,13 @@ impl Work for Stream {
         match order.split_once(' ') {
             Some(("rate", rate)) => self.set_rate(rate).with_context(|| order.to_owned())?,
             None if order == "latencies" => {
-                let buckets = self.latency_us.iter_recorded();
-                let buckets =
-                    buckets.map(|it| json!([it.value_iterated_to(), it.count_at_value()]));
-                told.insert("end_to_end_us".into(), buckets.collect());
-                self.latency_us.reset();
+                told.insert("end_to_end_us".into(), take_buckets(&mut self.latency_us));
+                told.insert("acknowledged_us".into(), take_buckets(&mut self.acknowledged_us));
             }
+            None if order == "pause" => self.is_paused = true,
+            None if order == "resume" => self.is_paused = false,
             None if order.is_empty() => {}
-            _ => bail!("{order:?} is no order: expected `rate N`, `rate max` or `latencies`"),
+            _ => bail!("{order:?} is no order: see `flowstone-blast stream --help`"),
         }
         let now = now();
         let due: u64 = self.producers.iter().map(|producer| producer.due(now)).sum();
@@ -153,6 +204,17 @@ impl Work for Stream {
         told.insert("consumed".into(), self.consumed.into());
         Ok(told)
     }
+}
+
+fn record(histogram: &mut Histogram<u64>, time: Duration) {
+    histogram.record(time.as_micros() as u64).expect("the histogram grows");
+}
+
+fn take_buckets(histogram: &mut Histogram<u64>) -> Value {
+    let buckets = histogram.iter_recorded();
+    let buckets = buckets.map(|it| json!([it.value_iterated_to(), it.count_at_value()])).collect();
+    histogram.reset();
+    buckets
 }
 
 fn retried<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
