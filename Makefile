@@ -13,7 +13,6 @@ COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clie
 # Only the two programs read this variable, and the gate does not set it: a commit rebuilds no library and no test.
 VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
 DIST_TIME := with link-time optimisation. On two cores, that takes about 15 minutes. TRAIN=1 adds a second build and a training.
-RDKAFKA_ROWS := $(if $(ROWS),$(findstring rdkafka,$(ROWS))$(findstring rf3,$(ROWS)),all)
 TRAINING := $(if $(PROFDATA),,$(if $(TRAIN),jars python profdata))
 
 .PHONY: dist help build image packages packages-fips repository packages-test demo cluster hybrid check test test-all test-status test-arm test-kernel fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
@@ -116,18 +115,20 @@ soak: build ## Half load through retention with faults at random for MINUTES=30;
 idle: build ## What the daemon costs when nobody asks anything: time to the first answer, memory, CPU.
 	@python3 tools/testing/demos/idle.py
 
-dist: cargo
+dist: $(if $(and $(BLAST),$(FLOWSTONED)$(MEASURE_CLUSTER)),,cargo)
+ifeq ($(BLAST),)
 	@$(SETUP) base
-	$(if $(BLAST),,cargo build --profile dist --locked -p flowstone-blast)
+	cargo build --profile dist --locked -p flowstone-blast
+endif
 ifeq ($(FLOWSTONED)$(MEASURE_CLUSTER),)
 	@$(SETUP) base $(TRAINING)
 	@echo "Compiling flowstoned and flowstone, $(DIST_TIME)"
 	@$(VERSIONED) python3 packaging/profile_guided.py
 endif
 
-bench: dist ## Flowstone beside Apache Kafka. ROWS= chooses the rows (benches/README.md).
-	@$(SETUP) base python $(if $(MEASURE_CLUSTER),$(if $(OMB),jars),jars $(if $(RDKAFKA_ROWS),rdkafka-perf)) $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)
-	@if [ -z "$(MEASURE_CLUSTER)" ] && [ "$$(id -u)" = 0 ]; then $(SETUP) xfs $(if $(FAULTS),,&& $(BUILD_FAULTS)); fi
+bench: dist ## Flowstone beside Apache Kafka. HOSTS=a,b,c CLIENTS=d,e DRIVES=/mnt/nvme runs on your servers, and ROWS= chooses rows (benches/README.md).
+	@$(SETUP) python $(if $(MEASURE_CLUSTER),$(if $(OMB),jars),jars) $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)
+	@if [ -z "$(MEASURE_CLUSTER)$(HOSTS)" ] && [ "$$(id -u)" = 0 ]; then $(SETUP) xfs network $(if $(FAULTS),,&& $(BUILD_FAULTS)); fi
 	@$(COMPARE) $(BENCH)
 
 bench-quick: BENCH := --quick ## The same as a tour of five minutes: one short round of the rows that say most.

@@ -78,8 +78,7 @@ public class OmbClients {
             default -> throw new IllegalArgumentException(order[0] + " is no order");
         }
         CountersStats counters = worker.getCountersStats();
-        // A record can be consumed before it is acknowledged.
-        answer.put("due", Math.max(rate > 0 ? due() : counters.messagesSent, counters.messagesReceived));
+        answer.put("due", rate > 0 ? due() : counters.messagesSent);
         answer.put("consumed", counters.messagesReceived);
         answer.put("errors", counters.messageSendErrors);
         answer.put("first_error", "unknown");

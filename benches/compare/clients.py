@@ -1,4 +1,4 @@
-"""The clients that drive a broker: flowstone-blast, librdkafka's rdkafka_performance, and Kafka's own perf tools."""
+"""The clients that drive a broker: flowstone-blast, and Kafka's own perf tools."""
 
 import contextlib
 import json
@@ -9,14 +9,12 @@ import threading
 import time
 
 from harness.tools import LOGGING, MAINS
-from places import BENCH, BLAST, CLIENT_CPU, CLIENTS, KAFKA_LIBS, on_cpus
+from places import BENCH, BLAST, CLIENT_CPU, KAFKA_LIBS, on_cpus
 
 LOOK_SECONDS = 0.05
 DRAIN_SECONDS = 90  # More than flowstone-blast waits for its last replies.
 PATIENCE_SECONDS = 400  # Longest that a client runs; a broker that hangs fails its row, and does not end the run.
 NICE = ["nice", "-n", "19"]
-
-RDKAFKA = CLIENTS / "librdkafka" / "examples" / "rdkafka_performance"
 
 
 class ClientFailed(Exception):
@@ -40,13 +38,11 @@ def words_of(options):
 
 
 class Client:
-    """A client beside us: asked by a line, it tells its counts; it ends with its standard input. Its errors go to `log`, if there is one."""
+    """A client beside us: asked by a line, it tells its counts; it ends with its standard input."""
 
-    def __init__(self, command, log=None, cwd=None):
-        with log.open("w") if log else contextlib.nullcontext(subprocess.PIPE) as errors:
-            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True, cwd=cwd)
+    def __init__(self, command):
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         self.pid = self.process.pid
-        self.log = log
 
     def ask(self, order=""):
         try:
@@ -57,7 +53,7 @@ class Client:
         return self.next_counts()
 
     def failure(self):
-        return ClientFailed(f"the client has ended: see {self.log}" if self.log else self.process.stderr.read())
+        return ClientFailed(self.process.stderr.read())
 
     def next_counts(self):
         return self.told(self.process.stdout.readline())
@@ -180,21 +176,6 @@ def fill(broker, topic, enough, key="bytes", **options):
 MEGABYTES = {"in_flight": 2, "batch_bytes": 1_000_000}
 # As Kafka's producer makes them by default, in a fraction of its time.
 DEFAULT_BATCHES = {"in_flight": 4, "batch_bytes": 16 << 10, "value_bytes": VALUE_BYTES}
-
-
-def rdkafka_produce(broker, topic, records, batch_bytes):
-    """librdkafka's own benchmark, producing."""
-    settings = [f"batch.size={batch_bytes}", "linger.ms=5", "queue.buffering.max.messages=500000", "queue.buffering.max.kbytes=262144"]
-    extra = [word for setting in settings for word in ("-X", setting)]
-    return [str(RDKAFKA), "-P", "-t", topic, "-s", str(VALUE_BYTES), "-c", str(records), "-a", "-1", "-b", broker.bootstrap, "-q", *extra]
-
-
-def rdkafka_fetch(broker, topic, records, partitions):
-    """librdkafka's own benchmark, consuming from the start of every partition."""
-    of_each = [word for partition in range(partitions) for word in ("-p", str(partition))]
-    settings = ["fetch.message.max.bytes=1048576", "queued.min.messages=1000000"]
-    extra = [word for setting in settings for word in ("-X", setting)]
-    return [str(RDKAFKA), "-C", "-t", topic, *of_each, "-o", "beginning", "-c", str(records), "-b", broker.bootstrap, "-q", *extra]
 
 
 def kafka_tool(name, *args):

@@ -2,7 +2,6 @@
 
 import contextlib
 import struct
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -10,9 +9,8 @@ from typing import Any
 
 import brokers
 import measure
-import starts
 from brokers import Side
-from clients import Blast, ClientFailed, blast
+from clients import ClientFailed, blast
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource  # type: ignore[import-not-found]
 from harness.broker import Broker
 from harness.until import until
@@ -20,7 +18,6 @@ from places import DATA
 
 PATIENCE_SECONDS = 300
 SEGMENT_BYTES = 128 << 20
-PRODUCER_ALONE_SECONDS = 6
 # The length of a batch, and its number of records.
 BATCH_HEADER = struct.Struct(">8xi45xi")
 
@@ -107,22 +104,3 @@ def cost(bench: Any, side: Side, log: Log) -> dict[str, Any]:  # noqa: ANN401
         log.check(broker)
         figures = {"cpu_per_gb": spent["broker_cpu"] / gb, "box_per_gb": spent["box_cpu"] / gb, "mb_s": gb * 1e3 / spent["seconds"], "more_mib": more_mib}
         return figures | {key: spent[key] for key in ("seconds", "load", "is_spoiled", "foreign_cpu")} | {"raw": spent}
-
-
-def beside_producer(bench: object, row: object, side: Side) -> dict[str, Any]:
-    """A producer's p99 alone, and while another topic is compacted."""
-    with broker_with(bench, replace(side, kind=brokers.as_packaged(side.kind)), USUAL) as broker:
-        blast("create", broker, topic="hot", partitions=16)
-        blast("touch", broker, topic="hot", connections=4)
-        producer = Blast("produce", broker, topic="hot", connections=4, in_flight=250, value_bytes=1024, rate=1000)
-        try:
-            for _ in ("warm-up", "alone"):
-                time.sleep(PRODUCER_ALONE_SECONDS)
-                alone = producer.ask()["latency_us"]["p99"]
-            USUAL.compact(broker)
-            beside = producer.ask()["latency_us"]["p99"]
-            producer.stop()
-        finally:
-            producer.close()
-        sample: dict[str, Any] = starts.told({"p99_alone_ms": alone / 1000, "p99_beside_ms": beside / 1000, "p99_factor": beside / alone})
-        return sample

@@ -1,8 +1,6 @@
-"""The rows of coordinators: transactions, consumer groups, share groups, and the load of committed offsets."""
+"""The rows of coordinators: transactions, consumer groups, and the load of committed offsets. The training also uses a share group."""
 
-import statistics
 import time
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
 
@@ -11,8 +9,7 @@ import measure
 import starts
 import steady
 from brokers import Kind, Side
-from clients import Blast, ClientFailed, kafka_tool
-from confluent_kafka import Consumer  # type: ignore[import-not-found]
+from clients import Blast, kafka_tool
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource  # type: ignore[import-not-found]
 from harness import wire
 from harness.broker import Broker
@@ -24,7 +21,6 @@ SHIPPED = dict.fromkeys(("offsets.topic.num.partitions", "transaction.state.log.
 # The default of group.consumer.heartbeat.interval.ms and of auto.commit.interval.ms.
 INTERVAL_SECONDS = 5
 JOIN_SECONDS = 10
-REBALANCES = 10
 PATIENCE_SECONDS = 120
 
 
@@ -63,54 +59,6 @@ class Members(steady.Load):
         return [client]
 
 
-def handover_seconds(broker: Broker, topic: str, number: int) -> float:
-    """A second consumer joins a group. Returns the time from the first consumer's revocation to the second one's assignment."""
-    events: dict[str, float] = {}
-    consumers: list[Consumer] = []
-
-    def join(name: str) -> None:
-        def note(event: str, partitions: list[object]) -> None:
-            if partitions:
-                events.setdefault(f"{name} {event}", time.monotonic())
-
-        consumers.append(Consumer({"bootstrap.servers": broker.bootstrap, "group.id": f"{topic}-{number}", "group.protocol": "consumer", "log_level": 0}))
-        consumers[-1].subscribe([topic], on_assign=lambda _, got: note("got", got), on_revoke=lambda _, lost: note("lost", lost))
-
-    def time_of(event: str) -> float:
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while event not in events:
-            if time.monotonic() > deadline:
-                raise ClientFailed(f"no event {event!r} within {PATIENCE_SECONDS} s, only {list(events)}")
-            for consumer in consumers:
-                consumer.poll(0.005)
-        return events[event]
-
-    try:
-        join("first")
-        time_of("first got")
-        # The group is at rest, and each group is at another point between two heartbeats.
-        time.sleep(INTERVAL_SECONDS * (1 + number / REBALANCES))
-        join("second")
-        return time_of("second got") - time_of("first lost")
-    finally:
-        for consumer in consumers:
-            consumer.close()
-
-
-def rebalance(bench: object, row: object, side: Side) -> dict[str, Any]:
-    """Measures one handover in each of several groups."""
-    broker = new(side.kind)
-    try:
-        broker.start()
-        steady.create(broker, "handover", 2, side)
-        with ThreadPoolExecutor(REBALANCES) as pool:
-            seconds = list(pool.map(lambda number: handover_seconds(broker, "handover", number), range(REBALANCES)))
-        sample: dict[str, Any] = starts.told({"handover_max_s": max(seconds), "handover_median_s": statistics.median(seconds), "raw": seconds})
-        return sample
-    finally:
-        brokers.remove(broker)
-
-
 def share_consume(broker: Broker, topic: str, records: int) -> list[str]:
     """Prepares a new share group that reads from the start. Returns the command of kafka-share-consumer-perf-test for it."""
     admin, group = AdminClient({"bootstrap.servers": broker.bootstrap}), f"share-{time.monotonic_ns()}"
@@ -120,13 +68,6 @@ def share_consume(broker: Broker, topic: str, records: int) -> list[str]:
     arguments = ["--bootstrap-server", broker.bootstrap, "--topic", topic, "--group", group, "--num-records", records, "--timeout", PATIENCE_SECONDS * 1000]
     command: list[str] = kafka_tool("kafka-share-consumer-perf-test", *arguments)
     return command
-
-
-def share_consumed(printed: str) -> dict[str, float]:
-    """Fails if kafka-share-consumer-perf-test has given up. Its exit status is 0 then."""
-    if "Exiting before consuming the expected number of records" in printed:
-        raise ClientFailed(printed[-2000:])
-    return {}
 
 
 def offsets_load(bench: Any, row: object, side: Side) -> dict[str, Any]:  # noqa: ANN401 (__main__.py imports this file)

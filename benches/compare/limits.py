@@ -1,5 +1,6 @@
 """Says what held a rate back: the client, a drive, the network, or the broker. Pure."""
 
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 # A CPU, drive or link that is used so much makes work wait.
@@ -22,18 +23,20 @@ class Drive:
 
 @dataclass(frozen=True)
 class Network:
-    link: float | None  # The fuller direction of this host's fullest interface, as a share of its speed.
-    round_trip_ms: float  # The median, to the kernel of the most distant broker.
+    mb_s: float  # The fuller direction of the fullest interface.
+    link: float | None  # The same as a share of its speed.
+    round_trip_ms: float  # The median, from a client host to the kernel of the most distant broker.
     lost: float  # The share of TCP segments that were sent again or came out of order.
 
 
 @dataclass(frozen=True)
 class Usage:
-    """What one step used. A CPU's figure is its busy share, from 0 to 1."""
+    """What one step used of one host. A CPU's figure is its busy share, from 0 to 1, and None without such a process."""
 
-    client: float
+    host: str
+    client: float | None = None
     others: float = 0.0  # Other processes and the hypervisor, as a share of the machine.
-    broker: float | None = None  # The cores of the busiest broker. Unknown for a cluster on other hosts.
+    broker: float | None = None  # The cores of the busiest broker.
     broker_thread: float = 0.0
     is_compiling: bool = False
     drives: tuple[Drive, ...] = ()
@@ -46,25 +49,29 @@ class Limit:
     evidence: str
 
 
-def limits_of(usage: Usage, bound_ms: float, waits_for_flush: bool) -> list[Limit]:
+def limits_of(usages: Sequence[Usage], bound_ms: float, waits_for_flush: bool) -> list[Limit]:
     """Everything that was at its limit in a step that missed the bound or had no rate limit. Never empty."""
-    found = []
-    if usage.client >= FULL:
-        found.append(Limit("client", f"A core of the client was {usage.client:.0%} busy, so the brokers may carry more."))
-    found += [Limit("drive", evidence) for drive in usage.drives if (evidence := of_drive(drive, bound_ms, waits_for_flush))]
+    found = [Limit(it.kind, f"{usage.host}: {it.evidence}") for usage in usages for it in of_host(usage, bound_ms, waits_for_flush)]
+    busy = [usage.broker for usage in usages if usage.broker is not None]
+    if not busy:
+        return found or [Limit("cluster", "The clients and their network were not full. The run cannot see the brokers' CPUs, drives and links.")]
+    return found or [Limit("pauses", f"Nothing was full: a broker's cores were at most {max(busy):.0%} busy. The records waited for pauses or round trips.")]
+
+
+def of_host(usage: Usage, bound_ms: float, waits_for_flush: bool) -> Iterator[Limit]:
+    if usage.client and usage.client >= FULL:
+        yield Limit("client", f"A core of the clients was {usage.client:.0%} busy, so the brokers may carry more.")
+    yield from (Limit("drive", evidence) for drive in usage.drives if (evidence := of_drive(drive, bound_ms, waits_for_flush)))
     if usage.network and (evidence := of_network(usage.network, bound_ms)):
-        found.append(Limit("network", evidence))
+        yield Limit("network", evidence)
     if usage.others >= OTHERS_SHARE:
-        found.append(Limit("others", f"Other processes or the hypervisor took {usage.others:.0%} of the machine."))
+        yield Limit("others", f"Other processes or the hypervisor took {usage.others:.0%} of the machine.")
     if usage.is_compiling:
-        found.append(Limit("compilers", "The broker's JVM was still compiling, so a warmer one may carry more."))
-    if usage.broker is None:
-        return found or [Limit("cluster", "The client and its network were not full. This host cannot see the brokers' CPUs, drives and links.")]
-    if usage.broker >= FULL:
-        found.append(Limit("broker", f"The broker's cores were {usage.broker:.0%} busy."))
+        yield Limit("compilers", "The JVM was still compiling, so a warmer one may carry more.")
+    if usage.broker and usage.broker >= FULL:
+        yield Limit("broker", f"The broker's cores were {usage.broker:.0%} busy.")
     elif usage.broker_thread >= FULL:
-        found.append(Limit("broker", f"One thread of the broker was {usage.broker_thread:.0%} busy, and its cores {usage.broker:.0%}."))
-    return found or [Limit("pauses", f"Nothing was full: the broker's cores were {usage.broker:.0%} busy. The records waited for pauses or round trips.")]
+        yield Limit("broker", f"One thread of the broker was {usage.broker_thread:.0%} busy, and its cores {usage.broker:.0%}.")
 
 
 def of_drive(drive: Drive, bound_ms: float, waits_for_flush: bool) -> str | None:
@@ -78,7 +85,7 @@ def of_drive(drive: Drive, bound_ms: float, waits_for_flush: bool) -> str | None
 
 def of_network(network: Network, bound_ms: float) -> str | None:
     if network.link and network.link >= FULL:
-        return f"The client's network interface ran at {network.link:.0%} of its speed."
+        return f"The network interface ran at {network.link:.0%} of its speed."
     if network.round_trip_ms >= SLOW * bound_ms:
         return f"A round trip to a broker's host took {network.round_trip_ms:,.0f} ms."
     if network.lost >= LOST_SHARE:

@@ -6,7 +6,7 @@ import os
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -15,16 +15,20 @@ from typing import Any
 
 import brokers
 import measure
+import nodes
 import replicated
 import secured
-import stepper
-from clients import PATIENCE_SECONDS, Client, ClientFailed
+import stream
+import topology
+from clients import PATIENCE_SECONDS, ClientFailed
+from connection import Host, Program
 from harness.places import CLIENTS, KAFKA_4_4_LIBS
 from jit import Compilers
 from places import BENCH, CLIENT_CPU, DATA, on_cpus
 
 CHECKOUT = Path(os.environ["OMB"]).resolve() if os.environ.get("OMB") else None
 MODULES = ("driver-api", "driver-kafka", "benchmark-framework")
+WORKER = Path(__file__).with_name("OmbClients.java")
 FOLDER = BENCH / "omb"
 LOG = FOLDER / "omb.log"
 RECORD_BYTES = 1024
@@ -101,32 +105,48 @@ class Workload:
         }
 
 
-class Clients(stepper.Clients):
-    """The benchmark's Java producers and consumers, for the search. Their JVM stays warm from one topic to the next."""
+class Clients(stream.Clients):
+    """The benchmark's Java producers and consumers, in one worker on each client host. Its JVM stays warm from one topic to the next."""
 
     name = "the OpenMessaging Benchmark"
     can_saturate = False
     has_jvm = True
 
-    def groups_of(self, cpus: Sequence[int]) -> list[Sequence[int]]:
+    def groups_of(self, cpus: Mapping[str, Sequence[int]]) -> list[tuple[str, Sequence[int]]]:
         # A producer has two threads, and a consumer has one.
-        return [cpus[: 3 * self.count]]
+        return [(name, own[: 3 * self.count]) for name, own in cpus.items()][: self.count]
 
-    def open(self, address: str, topic: str) -> None:
-        if self.access.user:
+    def open(self, topic: str) -> None:
+        if self.cluster.access.user:
             raise ClientFailed("the rows of the OpenMessaging Benchmark need a listener without SASL")
-        libraries = class_path()
-        (FOLDER / "driver.yaml").write_text(json.dumps(driver(address, 1, self.access.ca)))
         if not self.processes:
-            command = [*on_cpus(*self.cpus[0]), *JAVA, "-cp", libraries, Path(__file__).with_name("OmbClients.java"), "driver.yaml", PAYLOAD, str(self.count)]
-            self.processes.append(Client(command, LOG, FOLDER))
+            counts = [len(part) for part in topology.split(range(self.count), len(self.places))]
+            self.processes = [self.start(host, cpus, count, topic) for (host, cpus), count in zip(self.places, counts, strict=True)]
         self.order(f"open {topic}")
+
+    def start(self, host: Host, cpus: Sequence[int], count: int, topic: str) -> Program:
+        ca = host.path(nodes.CA) if self.cluster.access.has_tls else None
+        file = host.path(f"{topic}.yaml")
+        host.append(file, json.dumps(driver(self.cluster.bootstrap, 1, ca, self.setting.keys)).encode())
+        libraries = f"{host.path('omb/classes.jar')}:{host.path('omb/kafka')}/*:{host.path('omb/libraries')}/*"
+        return host.start([*nodes.java(host.directories[0]), *JAVA[1:], "-cp", libraries, "OmbClients", file, host.path("omb/payload"), str(count)], cpus)
+
+    def set_rate(self, rate: int) -> None:
+        self.order(f"rate {rate / len(self.processes)}")
 
     def leave(self) -> None:
         self.order("leave")
 
 
-def driver(bootstrap: str, replicas: int, ca: Path | str | None) -> dict[str, object]:
+def files() -> dict[str, Path]:
+    """What a client host needs, by its path there."""
+    class_path()
+    jar = shutil.make_archive(str(FOLDER / "classes"), "zip", FOLDER / "classes")
+    libraries = {f"omb/{name}/{jar.name}": jar for name, folder in (("kafka", KAFKA_4_4_LIBS), ("libraries", CLIENTS / "omb")) for jar in folder.glob("*.jar")}
+    return libraries | {"omb/classes.jar": Path(jar), "omb/payload": Path(PAYLOAD)}
+
+
+def driver(bootstrap: str, replicas: int, ca: Path | str | None, producer: Sequence[str] = ("linger.ms=1", "batch.size=131072")) -> dict[str, object]:
     tls = f"security.protocol=SSL\nssl.truststore.type=PEM\nssl.truststore.location={ca}\n"
     return {
         "name": "Kafka",
@@ -134,7 +154,7 @@ def driver(bootstrap: str, replicas: int, ca: Path | str | None) -> dict[str, ob
         "replicationFactor": replicas,
         "topicConfig": f"min.insync.replicas={min(replicas, 2)}\n",
         "commonConfig": f"bootstrap.servers={bootstrap}\n" + (tls if ca else ""),
-        "producerConfig": "acks=all\nlinger.ms=1\nbatch.size=131072\n",
+        "producerConfig": "".join(f"{line}\n" for line in ("acks=all", *producer)),
         "consumerConfig": "auto.offset.reset=earliest\nenable.auto.commit=false\nmax.partition.fetch.bytes=10485760\n",
     }
 
@@ -146,14 +166,29 @@ def class_path() -> str:
         raise ClientFailed("OMB= must name a checkout of github.com/openmessaging/benchmark")
     classes, libraries = FOLDER / "classes", f"{KAFKA_4_4_LIBS}/*:{CLIENTS}/omb/*"
     shutil.rmtree(FOLDER, ignore_errors=True)
-    classes.mkdir(parents=True)
+    shutil.copytree(CHECKOUT / "benchmark-framework/src/main/resources", classes)
     sources = [str(file) for module in MODULES for file in (CHECKOUT / module / "src/main/java").rglob("*.java")]
     lombok = ":".join(map(str, (CLIENTS / "omb").glob("lombok-*.jar")))
-    command = ["javac", "-nowarn", "-encoding", "UTF-8", "-d", str(classes), "-cp", libraries, "-processorpath", lombok, *sources]
+    command = [
+        "javac",
+        "-nowarn",
+        "--release",
+        "17",
+        "-encoding",
+        "UTF-8",
+        "-d",
+        str(classes),
+        "-cp",
+        libraries,
+        "-processorpath",
+        lombok,
+        *sources,
+        str(WORKER),
+    ]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         raise ClientFailed(f"{CHECKOUT} does not compile: {done.stderr}")
-    return f"{classes}:{CHECKOUT}/benchmark-framework/src/main/resources:{libraries}"
+    return f"{classes}:{libraries}"
 
 
 def wait_for(process: "subprocess.Popen[bytes]", file: Path, text: str, after: str = "") -> None:

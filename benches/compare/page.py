@@ -5,228 +5,256 @@
 
 import json
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
 from html import escape
-from itertools import cycle
 from pathlib import Path
-from statistics import median
-from typing import Any, TypeVar
 
 import plots
+import scores
+import search
+from scores import Figure, Json, Result
 
-K = TypeVar("K")
-Json = Mapping[str, Any]
-
-COLOURS = {"flowstone": "#0b6e99", "kafka": "#d9822b"}
-OTHER_COLOURS = ("#4d8f3a", "#7b52ab", "#8a4b08", "#c2477f", "#5f6b73", "#0f9d9a")
+STYLE = Path(__file__).with_name("page.css").read_text()
 LIMITS = {
-    "client": "the client",
-    "drive": "the drive",
-    "network": "the network",
-    "others": "other processes",
-    "compilers": "a cold JVM",
-    "broker": "the broker's CPU",
-    "cluster": "the cluster",
-    "pauses": "waits in the broker",
-    "failure": "an error",
+    "client": "The clients",
+    "drive": "The drive",
+    "network": "The network",
+    "others": "Other processes",
+    "compilers": "A cold JVM",
+    "cap": "The rate limit",
+    "broker": "The broker's CPU",
+    "cluster": "The cluster",
+    "pauses": "Waits in the broker",
+    "failure": "An error",
 }
-# With these limits, a figure is not what the brokers' cores can carry.
-OUTSIDE = ("client", "drive", "network", "others", "compilers")
-STYLE = """
-body { font: 15px/1.45 system-ui, sans-serif; color: #1d2226; background: #fff; max-width: 1080px; margin: 2em auto; padding: 0 1em }
-h1 { font-size: 1.6em; margin-bottom: .2em } h2 { font-size: 1.25em; margin-top: 2em } h3 { font-size: 1em }
-.note, small { color: #59636b } .table { overflow-x: auto } .warning { background: #fff4e0; border-left: 4px solid #d9822b; padding: .5em .8em }
-table { border-collapse: collapse; width: 100%; margin: .8em 0; font-variant-numeric: tabular-nums }
-th, td { text-align: left; vertical-align: top; padding: .3em .6em; border-bottom: 1px solid #e2e2e2 } th { font-size: .85em; vertical-align: bottom }
-.charts { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(420px, 100%), 1fr)); gap: 1em 2em } figure { margin: 0 }
-figcaption { font-weight: 600 } i { display: inline-block; width: .8em; height: .8em; margin-right: .4em } .name { white-space: nowrap }
-details { font-size: .9em; margin: .5em 0 } summary { cursor: pointer }
-"""
-METHOD = """
+METHOD = f"""
 <h2>Method</h2>
-<p>Idempotent producers write records of 1 KiB with random keys, <code>acks=all</code> and <code>linger.ms=1</code>. Consumers read them at the end of the log.
-A record's latency lasts from the time at which it was due until a consumer has it, so it includes the time that a stalled producer holds it back.
-The OpenMessaging Benchmark counts from the real send time, so the same percentile of its send delay is added. Only its consumers commit offsets.</p>
-<p>The rate doubles until it misses the bound. The gap above the highest good rate is then halved until it is a tenth, and the rate above must miss twice.
-Each step runs for half its time before it is measured. At saturation, the producers send as fast as the brokers answer.
-Steps are short, so a broker that does not flush can exceed the speed of its drives.</p>
+<p><b>The load.</b> Idempotent producers write records of 1 KiB with random keys and <code>acks=all</code>, without compression. Consumers read them at the end
+of the log, and check every offset. Both are <code>flowstone-blast</code>, which batches as Kafka's Java producer does, unless a row names another client.</p>
+<p><b>Latency</b> lasts from the time at which a record was due until a consumer has it, so it includes the time that a stalled producer holds it back. It is
+taken from records whose producer and consumer share a host, and so a clock. The OpenMessaging Benchmark counts from the real send time, so the same
+percentile of its send delay is added. With several client hosts, it needs synchronised clocks.</p>
+<p><b>The rate</b> doubles until it misses the bound twice, and the gap is narrowed to a tenth. The highest good rate must then hold for {search.HELD_STEPS}
+times as long, or it is lowered. After each step, the page cache is written to the drives. The step counts only if they take it as fast as it was produced.</p>
+<p><b>CPU time</b> is that of all brokers and controllers until the drives have the records. It includes the kernel's threads and interrupts on their hosts,
+except in a container.</p>
+<p><b>The killed broker</b> gets SIGKILL beside a light load, and is not the active controller. Its host closes its connections, which Flowstone notices.
+If a whole host fails, both brokers wait for a timeout.</p>
 """
-
-
-@dataclass(frozen=True)
-class Result:
-    """All rounds of one broker with one number of cores."""
-
-    name: str
-    durability: str
-    colour: str
-    samples: Sequence[Json]
-
-    @property
-    def search(self) -> Json:
-        search: Json = self.samples[0]["search"]
-        return search
-
-    @property
-    def label(self) -> str:
-        return f'<span class="name"><i style="background:{self.colour}"></i>{escape(self.name)}</span>'
-
-    def values(self, key: str) -> list[float]:
-        return [sample[key] for sample in self.samples if sample[key] is not None]
-
-    def limits(self, step: str) -> dict[str, list[str]]:
-        """The evidence of each round, by the kind of limit. `step` is `missed` or `saturated`."""
-        found: dict[str, list[str]] = {}
-        for sample in self.samples:
-            for kind, evidence in limits_of(sample["search"][step]).items():
-                found.setdefault(kind, []).append(evidence)
-        return found
-
-    @property
-    def outside(self) -> list[str]:
-        return [kind for kind in self.limits("missed") if kind in OUTSIDE]
-
-    @property
-    def mark(self) -> str:
-        return "*" if self.outside else ""
-
-
-def limits_of(step: Json | None) -> dict[str, str]:
-    if step is None:
-        return {}
-    return {limit["kind"]: limit["evidence"] for limit in step["limits"]} | ({"failure": step["failure"]} if step["failure"] else {})
-
-
-def results_of(documents: Sequence[Json]) -> list[Result]:
-    colours: dict[str, str] = {}
-    others = cycle(OTHER_COLOURS)
-    results = []
-    for number, document in enumerate(documents):
-        for entry in document["rows"]:
-            if samples := [sample for sample in entry["samples"] if "search" in sample]:
-                is_ambiguous = any(other["title"] == entry["title"] for it in documents if it is not document for other in it["rows"])
-                name = f"{entry['title']}, run {number + 1}" if is_ambiguous else entry["title"]
-                if name not in colours:
-                    usual = COLOURS.get(entry["side"])
-                    colours[name] = usual if usual and usual not in colours.values() else next(others)
-                results.append(Result(name, entry["durability"], colours[name], samples))
-    return results
 
 
 def render(documents: Sequence[Json]) -> str:
-    parts = ["<h1>The highest rate within a latency bound</h1>"]
+    results = scores.results_of(documents)
+    title = "Flowstone and Apache Kafka" if scores.rivals_of(results) else "The highest rate within a latency bound"
+    parts = [f"<h1>{title}</h1>", *(f'<p class="note">{escape(summary(document))}</p>' for document in documents)]
     for document in documents:
-        host = "The clients' host" if document["options"].get("cluster") else "The machine"
-        parts.append(f'<p class="note">{host}: {escape(document["machine"]["line"])}</p>')
-        parts += [f'<p class="warning">A round failed: {escape("{row}, {side}: {failure}".format(**failure))}</p>' for failure in document["failures"]]
-    for (title, bound_ms), results in grouped(results_of(documents), lambda it: (it.search["title"], it.search["bound_ms"])).items():
-        parts += [f"<h2>{escape(title[0].upper() + title[1:])}</h2>", *section(sorted(results, key=lambda it: it.search["cores"] or 0), bound_ms)]
-    head = f'<meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>Flowstone benchmark</title><style>{STYLE}</style>'
-    return f'<!doctype html>\n<html lang="en"><head>{head}</head><body>\n' + "\n".join(parts) + f"{METHOD}</body></html>\n"
+        parts += [warning("A round failed: {row}, {side}: {failure}".format(**failure)) for failure in document["failures"]]
+    loads = scores.grouped(results, lambda it: it.samples[0]["title"])
+    for load, of_load in loads.items():
+        by_cores = scores.grouped(sorted(of_load, key=lambda it: it.samples[0]["cores"] or 0), lambda it: it.samples[0]["cores"])
+        if len(by_cores) > 1:
+            parts += [f"<h2>{escape(capital(load))}: the rate over the cores</h2>", legend(of_load), over_cores(by_cores)]
+        for cores, own in by_cores.items():
+            name = escape(capital(load) + ("" if cores is None else " on 1 core" if cores == 1 else f" on {cores} cores"))
+            parts += [f"<h2>{name}</h2>" if len(loads) > 1 or len(by_cores) > 1 else f"<p><b>{name}.</b></p>", *section(own)]
+    parts += ["<h2>The hosts</h2>", *map(hosts, documents), METHOD]
+    head = f'<meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>{title}</title><style>{STYLE}</style>'
+    return f'<!doctype html>\n<html lang="en"><head>{head}</head><body>\n' + "\n".join(parts) + "</body></html>\n"
 
 
-def section(results: Sequence[Result], bound_ms: float) -> list[str]:
-    by_cores = grouped(results, lambda it: it.search["cores"])
-    cores, largest = list(by_cores.items())[-1]
-    carried = [f"{escape(it.name)} carried <b>{median(it.values('rate')):,.0f}{it.mark}</b> records/s" for it in largest if median(it.values("rate"))]
-    carried += [f"{escape(it.name)} met the bound at no rate" for it in largest if not median(it.values("rate"))]
-    parts = [f"<p>Within a p99 of {bound_ms:g} ms{on(cores)}, {', and '.join(carried)}.</p>"]
-    if outside := dict.fromkeys(LIMITS[kind] for it in results for kind in it.outside):
-        parts.append(f'<p class="warning">The figures with * had a limit other than the brokers\' cores: {", ".join(outside)}.</p>')
-    legend = {it.name: f"{it.label} <small>({escape(it.durability)})</small>" for it in results}
+def summary(document: Json) -> str:
+    def named(role: str) -> str:
+        return ", ".join(host["name"] for host in document["hosts"] if role in host["roles"])
+
+    brokers = next((f"Brokers on {named('brokers')}: {host['line']}. " for host in document["hosts"] if "brokers" in host["roles"]), "")
+    return f"{brokers}Clients on {named('clients')}. {document['machine']['date'][:16]}."
+
+
+def section(results: Sequence[Result]) -> list[str]:
+    figures = scores.figures_of(results)
+    rivals = scores.rivals_of(results)
+    parts = [*map(warning, caveats(results, figures)), '<div class="cards">', *(card(*pair, figures) for pair in rivals), "</div>"]
+    parts += [score_table(results, figures), f'<p class="note">{footnote(results)}</p>']
+    if rivals:
+        parts += ["<h2>Where Kafka wins</h2>", losses(results, figures)]
+    curves = "A solid curve is the p99, and a dashed one the median. A cross is a rate that was not carried."
+    parts += ["<h2>Latency and CPU time over the rate</h2>", legend(results), f'<p class="note">{curves}</p>']
+    settings = scores.settings_of(results)
+    for setting, found in settings.items():
+        series = {it.colour: it.steps(setting) for it in results}
+        charts = [plots.latency_over_rate(series, found["bound_ms"]), plots.cpu_over_rate(series)]
+        parts += [f"<h3>{escape(found['title'])}</h3>", '<div class="charts">', *(f"<figure>{chart}</figure>" for chart in charts if chart), "</div>"]
+    full = ([label(result), *(limits(result, setting) for setting in settings)] for result in results)
+    parts += ["<h2>What was full</h2>", '<p class="note">At the lowest rate that missed.</p>']
+    parts.append(table(["", *(escape(found["title"]) for found in settings.values())], full))
+    return [*parts, "<h2>All settings and steps</h2>", *map(details, results)]
+
+
+def caveats(results: Sequence[Result], figures: Sequence[Figure]) -> list[str]:
+    kinds = {kind for result in results for setting in scores.settings_of(results) for kind in result.limits(setting)}
+    found = []
+    if any(figure.doubted for figure in figures):
+        causes = ", ".join(LIMITS[kind][0].lower() + LIMITS[kind][1:] for kind in scores.OUTSIDE if kind in kinds)
+        found.append(f"The rates with * are not what these servers can carry. They were limited by: {causes}.")
+    setup = results[0].samples[0]["searches"][0]["setup"]
+    if {it["host"] for it in setup["brokers"]} & {it["host"] for it in setup["client_cpus"]}:
+        found.append("The clients ran on the brokers' hosts. Both brokers answer such clients by another path than those behind a network.")
+    return found
+
+
+def card(title: str, ours: Result, theirs: Result, figures: Sequence[Figure]) -> str:
+    def pairs(key: str) -> list[tuple[float, float]]:
+        return [(our, their) for it in figures if it.key == key and (our := it.value(ours)) and (their := it.value(theirs))]
+
+    def spread(values: Iterable[float], form: str, unit: str) -> str:
+        return "&ndash;".join(dict.fromkeys(format(value, form) for value in (min(values), max(values)))) + unit
+
+    lines = []
+    if rates := [our / their for our, their in pairs("rate")]:
+        is_doubted = any(result in it.doubted for it in figures for result in (ours, theirs))
+        lines.append((spread(rates, ".1f", " &times;*" if is_doubted else " &times;"), "Kafka's sustained rate"))
+    if times := [100 * our / their for our, their in pairs("cpu")]:
+        lines.append((spread(times, ".0f", " %"), "of Kafka's CPU time"))
+    lines += [(f"{our:.1f} s", f"gap after a kill; Kafka: {their:.1f} s") for our, their in pairs("kill")]
+    told = "".join(f"<p><b>{figure}</b>{words}</p>" for figure, words in lines)
+    return f'<div class="card"><h3>{title}</h3><small>{escape(ours.name)} has</small>{told}</div>' if lines else ""
+
+
+def score_table(results: Sequence[Result], figures: Sequence[Figure]) -> str:
+    heads = "".join(f"<th>{label(it)}<br><small>{escape(it.durability)}</small></th>" for it in results)
+    notes = {found["title"]: load_of(found["setup"]) for found in scores.settings_of(results).values()} | {"Consumers catch up": backlog_of(results)}
+    rows = [f"<tr><th></th>{heads}</tr>"]
+    for group in dict.fromkeys(figure.group for figure in figures):
+        rows.append(f'<tr class="group"><td colspan="{len(results) + 1}">{escape(group)} &ensp;<small>{escape(notes.get(group, ""))}</small></td></tr>')
+        for figure in (it for it in figures if it.group == group):
+            cells = "".join(score(figure, result, results) for result in results)
+            rows.append(f"<tr><td>{escape(figure.title)} <small>{'&uarr;' if figure.more_is_better else '&darr;'}</small></td>{cells}</tr>")
+    return '<div class="table"><table class="scores">' + "\n".join(rows) + "</table></div>"
+
+
+def score(figure: Figure, result: Result, results: Sequence[Result]) -> str:
+    if (value := figure.value(result)) is None:
+        return "<td></td>"
+    longest = max(figure.value(it) or 0 for it in results) or 1
+    is_lost = any(figure.is_lost(ours, theirs) for _, ours, theirs in scores.rivals_of(results) if ours is result)
+    rounds = figure.rounds[result]
+    spread = f"<small>{min(rounds):,.{figure.digits}f} to {max(rounds):,.{figure.digits}f}</small>" if len(rounds) > 1 else ""
+    bar = f'<div class="bar" style="width:{100 * value / longest:.0f}%;background:{result.colour}"></div>'
+    text = f"<b>{value:,.{figure.digits}f}{'*' if result in figure.doubted else ''}</b> <small>{figure.unit}</small>"
+    return f'<td class="{"lost" if is_lost else ""}">{text}{bar}{spread}</td>'
+
+
+def load_of(setup: Json) -> str:
+    return ", ".join([*setup["producer"][:2], f"{setup['partitions']} partitions", f"{setup['clients']} producers", *(["TLS"] if setup["has_tls"] else [])])
+
+
+def backlog_of(results: Sequence[Result]) -> str:
+    found = [it.samples[0]["catch_up"] for it in results if "catch_up" in it.samples[0]]
+    if not found:
+        return ""
+    shares = ", ".join(f"{it['from_drives']:.0%}" for it in found)
+    return f"a backlog of {found[0]['gb']:.2f} GB beside {found[0]['rate']:,} records/s. Read from the drives, by column: {shares}"
+
+
+def footnote(results: Sequence[Result]) -> str:
     rounds = " or ".join(map(str, sorted({len(it.samples) for it in results})))
-    figures = "Each figure is from one round." if rounds == "1" else f"Each figure is the median of {rounds} rounds, with their range."
-    curves = "A solid curve is the p99, and a dashed one the p50. A cross is a rate that was not carried."
-    parts += [f"<p>{' &emsp; '.join(legend.values())}</p>", f'<p class="note">{figures} {curves}</p>', '<div class="charts">']
-    bars = {str(count or "unknown"): [plots.Bar(it.colour, it.values("rate"), it.mark) for it in own] for count, own in by_cores.items()}
-    parts.append(f"<figure><figcaption>The highest rate within the bound</figcaption>{plots.rate_over_cores(bars)}</figure>")
-    for count, own in by_cores.items():
-        series = {it.colour: [step for sample in it.samples for step in sample["search"]["steps"]] for it in own}
-        parts.append(f"<figure><figcaption>Latency{on(count)}</figcaption>{plots.latency_over_rate(series, bound_ms)}</figure>")
-    parts.append("</div>")
-    heads = [
-        "cores",
-        "broker",
-        "records/s within the bound",
-        "p50; p99 ms",
-        "the limit",
-        "saturated: records/s",
-        "saturated: CPU µs/record",
-        "saturated: limit",
-    ]
-    return [*parts, table(heads, map(summary, results)), *map(details, results)]
+    figures = "Each figure is from one round." if rounds == "1" else f"Each figure is the median of {rounds} rounds."
+    lost = " <mark>A shaded figure</mark> loses to Kafka with the same promise, or with its defaults." if scores.rivals_of(results) else ""
+    return f"&uarr; More is better. &darr; Less is better. {figures}{lost}"
 
 
-def summary(result: Result) -> list[str]:
-    def limits(step: str) -> str:
-        found = result.limits(step)
-        told = []
-        for kind, rounds in found.items():
-            share = f" in {len(rounds)} of {len(result.samples)} rounds" if len(rounds) < len(result.samples) else ""
-            told.append(f"{LIMITS[kind]}{share}" + (f"<br><small>{escape(rounds[0])}</small>" if step == "missed" else ""))
-        return "<br>".join(told)
+def losses(results: Sequence[Result], figures: Sequence[Figure]) -> str:
+    rivals = scores.rivals_of(results)
 
-    latency = "; ".join(f"{median(values):.1f}" for key in ("p50_ms", "p99_ms") if (values := result.values(key)))
-    within = ranged(result.values("rate"), 0, result.mark)
-    saturated = [ranged(result.values("saturated_rate"), 0), ranged(result.values("saturated_us"), 1), limits("saturated")]
-    return [str(result.search["cores"] or ""), result.label, within, latency, limits("missed"), *saturated]
+    def cell(figure: Figure, ours: Result, theirs: Result) -> str:
+        if not figure.is_lost(ours, theirs):
+            return ""
+        their, our = (f"{figure.value(it):,.{figure.digits}f}" for it in (theirs, ours))
+        return f"<b>{their}</b> <small>against</small> {our} <small>{figure.unit}</small>"
+
+    rows = [[f"{escape(it.title)}<br><small>{escape(it.group)}</small>", *(cell(it, ours, theirs) for _, ours, theirs in rivals)] for it in figures]
+    lost = [row for row in rows if any(row[1:])]
+    return table(["", *(title for title, _, _ in rivals)], lost) if lost else "<p>In no row of this run.</p>"
+
+
+def limits(result: Result, setting: str) -> str:
+    return "<br>".join(f"<b>{LIMITS[kind]}.</b> <small>{escape(evidence)}</small>" for kind, evidence in result.limits(setting).items())
+
+
+def over_cores(by_cores: dict[int | None, list[Result]]) -> str:
+    bars = {str(count): [plots.Bar(it.colour, [sample["rate"] for sample in it.samples]) for it in own] for count, own in by_cores.items()}
+    return f"<figure>{plots.rate_over_cores(bars)}</figure>"
 
 
 def details(result: Result) -> str:
-    heads = ["round", "records/s", "carried", "s", "p50 ms", "p99 ms", "p99.9 ms", "CPU µs/record", "broker busy", "client busy", "drives MB/s", "remark"]
-    rows = []
-    for number, sample in enumerate(result.samples, 1):
-        for step in filter(None, [*sample["search"]["steps"], sample["search"]["saturated"]]):
-            usage = step["usage"] or {}
-            is_paced = step["rate"] > 0
-            latencies = [shown(step[key] if is_paced else None, ",.1f") for key in ("p50_ms", "p99_ms", "p999_ms")]
-            drives_mb_s = sum(drive["mb_s"] for drive in usage["drives"]) if usage.get("drives") else None
-            used = [shown(step["us_per_record"], ",.1f"), shown(usage.get("broker"), ".0%"), shown(usage.get("client"), ".0%"), shown(drives_mb_s, ",.0f")]
-            remark = escape(step["failure"] or ("fell behind" if step["is_behind"] else ""))
-            rate = f"{step['rate']:,}" if is_paced else "no limit"
-            rows.append([str(number), rate, f"{step['carried']:,.0f}", f"{step['seconds']:.0f}", *latencies, *used, remark])
-    title = f"{escape(result.name)}{on(result.search['cores'])}: the set-up, and each step"
-    setup = "".join(f"<li>{escape(line)}</li>" for line in setup_of(result.search["setup"]))
-    return f"<details><summary>{title}</summary><ul>{setup}</ul>{table(heads, rows)}</details>"
+    def cpus(places: Iterable[Json]) -> str:
+        return "; ".join(f"{it['host']}: {','.join(map(str, it['cpus']))}" for it in places)
 
-
-def setup_of(setup: Json) -> list[str]:
-    def cpus(groups: Iterable[Sequence[int]]) -> str:
-        return "; ".join(",".join(map(str, group)) for group in groups)
-
-    told = [
-        f"{setup['clients']} producers and as many consumers of {setup['client']} on the CPUs {cpus(setup['client_cpus'])}",
-        f"{setup['partitions']} partitions with a replication factor of {setup['replicas']}",
-        f"The warm-up took {setup['warm_up_seconds']:.0f} s",
+    setup = result.samples[0]["searches"][0]["setup"]
+    lines = [setup["version"], f"Topic: {setup['replicas']} replicas, {', '.join(f'{key}={value}' for key, value in setup['topic'].items())}"]
+    if brokers := setup["brokers"]:
+        memory = f"{brokers[0]['memory_bytes'] / 2**30:.1f} GiB"
+        is_limited = all(it["has_memory_limit"] for it in brokers)
+        limit = "is the limit of a broker with its page cache" if is_limited else "sizes a broker. A host permits no limit, so its page cache comes on top"
+        lines += [f"The brokers' CPUs: {cpus(brokers)}", f"Memory: {memory} {limit}"]
+    parts = [
+        "<ul>",
+        *(f"<li>{escape(line)}</li>" for line in lines),
+        "</ul>",
+        *(f"<pre>{escape(setup[it])}</pre>" for it in ("command", "properties") if it in setup),
     ]
-    if "cluster" in setup:
-        return [f"The cluster at {setup['cluster']}", *told]
-    drives = [f"{it['device']} ({it['type']}, a bare writer reaches {shown(it['bare_mb_s'], ',.0f') or '?'} MB/s)" for it in setup["drives"]]
-    settings = [f"{key}={value}" for key, value in setup["settings"].items()] + ([f"a heap of {setup['heap']}"] if setup["heap"] else [])
-    return [f"{setup['version']} on the CPUs {cpus(setup['broker_cpus'])}, with {', '.join(settings)}", f"Drives: {', '.join(drives)}", *told]
+    for setting, found in scores.settings_of([result]).items():
+        own = found["setup"]
+        load = f"{own['clients']} producers and consumers of {own['client']} on the CPUs {cpus(own['client_cpus'])}, with {', '.join(own['producer'])}"
+        parts += [f"<h3>{escape(found['title'])}</h3>", f"<p>{escape(load)}. The warm-up took {own['warm_up_seconds']:.0f} s.</p>", steps(result, setting)]
+    return f"<details><summary>{label(result)}</summary>{''.join(parts)}</details>"
 
 
-def grouped(results: Iterable[Result], key: Callable[[Result], K]) -> dict[K, list[Result]]:
-    groups: dict[K, list[Result]] = {}
-    for result in results:
-        groups.setdefault(key(result), []).append(result)
-    return groups
+def steps(result: Result, setting: str) -> str:
+    def shown(value: float | None, form: str) -> str:
+        return "" if value is None else format(value, form)
+
+    def cells(step: Json) -> list[str]:
+        is_paced = step["rate"] > 0
+        usages = step["usages"]
+        latencies = [shown(step[key] if is_paced else None, ",.1f") for key in ("p50_ms", "p99_ms", "p999_ms")]
+        times = [shown(step[key], ",.1f") for key in ("us_per_record", "machine_us_per_record")]
+        busy = [shown(max((it[role] for it in usages if it[role] is not None), default=None), ".0%") for role in ("broker", "client")]
+        drive = max((drive["mb_s"] for it in usages for drive in it["drives"]), default=None)
+        link = max((it["network"]["mb_s"] for it in usages if it["network"]), default=None)
+        rates = [f"{step['rate']:,}" if is_paced else "no limit", f"{search.sustained(step):,.0f}", f"{step['seconds']:.0f}"]
+        return [*rates, *latencies, *times, *busy, shown(drive, ",.0f"), shown(link, ",.0f"), escape(search.remark(step))]
+
+    heads = ["round", "records/s", "carried", "s", "p50 ms", "p99 ms", "p99.9 ms", "process µs/record", "with the kernel", "busiest broker"]
+    heads += ["busiest client", "fullest drive MB/s", "fullest link MB/s", "remark"]
+    rounds = enumerate(result.searches(setting), 1)
+    return table(heads, ([str(number), *cells(step)] for number, found in rounds for step in filter(None, [*found["steps"], found["saturated"]])))
 
 
-def on(cores: int | None) -> str:
-    return "" if cores is None else " on 1 core" if cores == 1 else f" on {cores} cores"
+def hosts(document: Json) -> str:
+    def drives(host: Json) -> str:
+        bare = [f"A bare writer reaches {it['bare_mb_s']:,.0f} MB/s." if it["bare_mb_s"] else "" for it in host["drives"]]
+        return "<br>".join(f"{speed} <small>{escape(it['file_system'])}</small>" for speed, it in zip(bare, host["drives"], strict=True))
+
+    rows = ([escape(host["name"]), " and ".join(host["roles"]), escape(host["line"]), drives(host)] for host in document["hosts"])
+    repeat = f"<p>This command repeats the run, with commit {escape(document['machine']['commit'])}:</p><pre>{escape(document['command'])}</pre>"
+    return table(["host", "runs", "machine", "drives"], rows) + repeat
 
 
-def shown(value: float | None, form: str) -> str:
-    return "" if value is None else format(value, form)
+def capital(text: str) -> str:
+    return text[0].upper() + text[1:]
 
 
-def ranged(values: Sequence[float], digits: int, mark: str = "") -> str:
-    if not values:
-        return ""
-    spread = f"<br><small>{min(values):,.{digits}f} to {max(values):,.{digits}f}</small>" if len(values) > 1 else ""
-    return f"<b>{median(values):,.{digits}f}{mark}</b>{spread}"
+def warning(text: str) -> str:
+    return f'<p class="warning">{escape(text)}</p>'
+
+
+def label(result: Result) -> str:
+    return f'<span><i style="background:{result.colour}"></i>{escape(result.name)}</span>'
+
+
+def legend(results: Sequence[Result]) -> str:
+    return f'<p class="legend">{" ".join(dict.fromkeys(map(label, results)))}</p>'
 
 
 def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -239,8 +267,8 @@ def main() -> None:
         documents = [json.loads(Path(path).read_text()) for path in sys.argv[1:]]
     except (OSError, ValueError) as error:
         sys.exit(f"page.py needs the results.json of each run: {error}")
-    if not results_of(documents):
-        sys.exit("Name at least one results.json with a keyed row: page.py A/results.json B/results.json > report.html")
+    if not documents or not all(scores.results_of([document]) for document in documents):
+        sys.exit("Each file must be a results.json with a keyed row, from this version: page.py A/results.json B/results.json > report.html")
     sys.stdout.buffer.write(render(documents).encode())
 
 

@@ -14,12 +14,15 @@ class Results:
     def __init__(self, machine, options):
         self.machine, self.options = machine, vars(options)
         self.samples, self.failures = {}, []
+        self.of_hosts = {}  # What the page says about the hosts of the keyed rows.
 
     def add(self, row, side, sample):
         self.samples.setdefault((row.name, side.name), []).append(sample)
 
     def failed(self, row, side, failure):
-        why = " ".join(f"{type(failure).__name__}: {failure}".split())[-FAILURE_CHARACTERS_MAX:]
+        why = " ".join(f"{type(failure).__name__}: {failure}".split())
+        if len(why) > FAILURE_CHARACTERS_MAX:
+            why = f"{why[: FAILURE_CHARACTERS_MAX // 4]} ... {why[-FAILURE_CHARACTERS_MAX * 3 // 4 :]}"
         self.failures.append({"row": row.name, "side": side.name, "failure": why})
 
     def failures_of(self, row):
@@ -43,7 +46,7 @@ class Results:
             {"row": row, "side": side, "title": SIDES[side].title, "durability": SIDES[side].durability, "samples": samples}
             for (row, side), samples in self.samples.items()
         ]
-        return {"machine": self.machine, "options": self.options, "rows": rows, "failures": self.failures}
+        return {"machine": self.machine, "options": self.options, "rows": rows, "failures": self.failures} | self.of_hosts
 
 
 def kept(samples):
@@ -65,7 +68,7 @@ def ranged(results, row, side, metric):
 
 def short(row, sample):
     """One sample on one line, while the run goes on."""
-    parts = [f"{number(sample.get(metric.key), metric.digits)} {metric.title}" for metric in (row.metric, *row.extra)]
+    parts = [f"{number(sample.get(metric.key), metric.digits)} {metric.title}" for metric in (row.metric, *row.extra) if sample.get(metric.key) is not None]
     told = {metric.key for metric in (row.metric, *row.extra)}
     if sample.get("mb_s") and "mb_s" not in told:
         parts.append(f"{sample['mb_s']:,.0f} MB/s")
@@ -73,7 +76,8 @@ def short(row, sample):
         parts.append(f"{sample['requests_s']:,.0f} requests/s")
     if sample.get("client_per_gb") and not row.is_latency:
         parts.append(f"client {sample['client_per_gb']:.2f} CPU-s/GB")
-    parts.append(f"load {sample['load']:.1f}")
+    if "load" in sample:
+        parts.append(f"load {sample['load']:.1f}")
     if sample.get("is_compiling"):
         parts.append("the JVM still compiled, which overstates its cost")
     elif not sample.get("is_warm", True):

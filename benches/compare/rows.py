@@ -11,8 +11,9 @@ import keyed
 import latency
 import mirroring
 import omb
+import printed
 import registry
-import replicated
+import remote_fetch
 import saturated
 import secured
 import server
@@ -21,7 +22,7 @@ import steady
 import tiered
 import volume
 import whole_machine
-from steady import FanOut, Fetch, Produce, Tool
+from steady import Fetch, Produce, Tool
 
 
 @dataclass(frozen=True)
@@ -110,32 +111,18 @@ ROWS = [
         Row(
             name,
             search.title,
-            ("flowstone", "kafka", "baseline", "cluster"),
+            (*PROMISES, "baseline", "cluster"),
             RATE,
             run=search,
-            goals=(Goal("baseline", 1, 2), *([Goal("kafka", 1, 2), Goal("kafka", 3.5, 5, metric="saturated_us")] if search.clients.can_saturate else [])),
-            extra=(P99, *(SATURATED if search.clients.can_saturate else ())),
+            goals=(Goal("baseline", 1, 2), *([] if search.is_omb else [Goal("kafka", 1, 2), Goal("kafka", 3.5, 5, metric="saturated_us")])),
+            extra=(P99, *(() if search.is_omb else SATURATED)),
         )
         for name, search in (
             ("keyed", keyed.Search("keyed records, one replica", 1)),
             ("keyed-rf3", keyed.Search("keyed records, three replicas", 3)),
-            ("omb-keyed", keyed.Search("the OpenMessaging Benchmark with keys, one replica", 1, omb.Clients)),
-            ("omb-keyed-rf3", keyed.Search("the OpenMessaging Benchmark with keys, three replicas", 3, omb.Clients)),
+            ("omb-keyed", keyed.Search("the OpenMessaging Benchmark with keys, one replica", 1, is_omb=True)),
+            ("omb-keyed-rf3", keyed.Search("the OpenMessaging Benchmark with keys, three replicas", 3, is_omb=True)),
         )
-    ),
-    Row(
-        "keyed-shards",
-        f"{keyed.SHARDS_RATE:,} keyed records/s on one core: 16 shards by 1 shard",
-        ("flowstone", "baseline"),
-        Metric("commits_factor", "x group commits"),
-        run=keyed.shards,
-        extra=(
-            Metric("wake_ups_factor", "x wake-ups"),
-            Metric("us_per_record_factor", "x CPU time"),
-            Metric("p50_one_ms", "p50 ms with 1 shard", 1),
-            Metric("p50_sixteen_ms", "p50 ms with 16", 1),
-        ),
-        limits=(Limit("commits_factor", 1.5, 1.1), Limit("wake_ups_factor", 2, 1.2)),
     ),
     Row(
         "produce-16k",
@@ -201,35 +188,28 @@ ROWS = [
     ),
     Row(
         "fetch-warm",
-        "fetch of 2 GB that was written just before, 1 MiB a partition, 4 connections",
+        "fetch on the same host of 2 GB that was written just before, 1 MiB a partition, 4 connections",
         ("flowstone", "kafka", "flowstone-epoll"),
         CPU_GB,
         Fetch(2),
         (Goal("kafka", 1, 1.4),),
     ),
     Row(
-        "fetch-large",
-        "fetch of 1 MiB of each of 8 partitions in memory, 1 connection",
+        "fetch-remote",
+        "fetch from another network namespace of 2 GB that was written just before, 1 MiB a partition, 4 connections; needs root",
         ("flowstone", "kafka"),
         CPU_GB,
-        Fetch(0.4, connections=1, partitions=8),
-        (Goal("kafka", 1.3, 2),),
+        run=remote_fetch.run,
+        goals=(Goal("kafka", 1, 1.4),),
+        extra=(MB_S,),
     ),
     Row(
         "fetch-disk",
-        "fetch of 1.5 times Flowstone's memory, which Flowstone reads from disk and Kafka from its page cache, 1 MiB a partition, 4 connections",
+        "fetch on the same host of 1.5 times Flowstone's memory, which Flowstone reads from disk and Kafka from its page cache, 1 MiB a partition, 4 connections",
         ("flowstone", "kafka"),
         CPU_GB,
         Fetch(1.5 * brokers.memory_share() / 1e9),
         extra=(MB_S,),
-    ),
-    Row(
-        "fan-out",
-        "tail of a 20 MB/s stream of 16 KiB batches by 16 consumers (per GB delivered)",
-        ("flowstone", "kafka"),
-        CPU_GB,
-        FanOut(16, 20, 16 << 10),
-        (Goal("kafka", 2, 4),),
     ),
     Row(
         "latency-1k",
@@ -255,27 +235,11 @@ ROWS = [
         extra=(CPU_GB,),
     ),
     Row(
-        "librdkafka-produce",
-        "rdkafka_performance: 1000-byte records, batch.size 65536, linger.ms 5, acks=all",
-        ("flowstone", "kafka"),
-        CPU_GB,
-        Tool("rdkafka-produce", lambda *run: clients.rdkafka_produce(*run, 65536), 3_000_000),
-        run=steady.run_tool,
-    ),
-    Row(
-        "librdkafka-consume",
-        "rdkafka_performance: fetch of 16 KiB batches, 1 MiB a partition",
-        ("flowstone", "kafka"),
-        CPU_GB,
-        Tool("rdkafka-consume", lambda *run: clients.rdkafka_fetch(*run, 16), 2_000_000, reads=True),
-        run=steady.run_tool,
-    ),
-    Row(
         "kafka-producer-perf",
         "kafka-producer-perf-test with its defaults: 1000-byte records, acks=all, idempotent",
         ("flowstone", "kafka"),
         CPU_GB,
-        replicated.KAFKA_PRODUCER,
+        Tool("kafka-produce", clients.kafka_produce, 1_000_000, printed=printed.of_producer),
         run=steady.run_tool,
         extra=(MB_S, P99),
     ),
@@ -284,7 +248,7 @@ ROWS = [
         "kafka-consumer-perf-test with its defaults",
         ("flowstone", "kafka"),
         CPU_GB,
-        replicated.KAFKA_CONSUMER,
+        Tool("kafka-consume", clients.kafka_consume, 2_000_000, reads=True, printed=printed.of_consumer),
         run=steady.run_tool,
         extra=(MB_S,),
     ),
@@ -298,29 +262,11 @@ ROWS = [
         new=secured.new,
     ),
     Row(
-        "tls-produce-1m",
-        "produce over TLS, 1 MB batches, 16 partitions, 4 connections x 2 in flight",
-        ("flowstone", "kafka"),
-        CPU_GB,
-        secured.Produce(4, 2, batch_bytes=1_000_000),
-        (Goal("kafka", 3, 5),),
-        new=secured.new,
-    ),
-    Row(
         "tls-fetch-16k",
-        "fetch over TLS of 1 GB in 16 KiB batches that was written just before, 1 MiB a partition, 4 connections",
+        "fetch over TLS on the same host of 1 GB in 16 KiB batches that was written just before, 1 MiB a partition, 4 connections",
         ("flowstone", "kafka"),
         CPU_GB,
         secured.Fetch(1, 16 << 10),
-        (Goal("kafka", 2, 3),),
-        new=secured.new,
-    ),
-    Row(
-        "tls-fetch-1m",
-        "fetch over TLS of 1 GB in 1 MB batches that was written just before, 1 MiB a partition, 4 connections",
-        ("flowstone", "kafka"),
-        CPU_GB,
-        secured.Fetch(1, 1_000_000),
         (Goal("kafka", 2, 3),),
         new=secured.new,
     ),
@@ -345,35 +291,6 @@ ROWS = [
         is_latency=True,
         extra=(Metric("p99_alone_ms", "p99 ms alone"), Metric("p99_ms", "p99 ms beside"), Metric("logins_s", "logins/s", 0, more_is_better=True)),
         limits=(Limit("p99_ms", 10, 10), Limit("logins_s", 990, 990)),
-    ),
-    Row(
-        "rf3",
-        "rdkafka_performance to 3 brokers: 1000-byte records, batch.size 16384, 3 replicas, acks=all, min.insync.replicas=2; CPU of all nodes",
-        ("flowstone", "kafka"),
-        CPU_GB,
-        run=replicated.produce,
-        goals=(Goal("kafka", 2.5, 4),),
-        extra=(Metric("replication_cost", "x the CPU of one replica"),),
-        limits=(Limit("replication_cost", 3.6, 3),),
-        rounds_max=2,
-    ),
-    Row(
-        "rf3-kafka-producer-perf",
-        "kafka-producer-perf-test with its defaults to 3 brokers, 3 replicas, min.insync.replicas=2; CPU of all nodes",
-        ("flowstone", "kafka"),
-        CPU_GB,
-        run=replicated.kafka_producer,
-        extra=(MB_S, P99),
-        rounds_max=2,
-    ),
-    Row(
-        "rf3-kafka-consumer-perf",
-        "kafka-consumer-perf-test with its defaults from 3 brokers, 3 replicas; CPU of all nodes",
-        ("flowstone", "kafka"),
-        CPU_GB,
-        run=replicated.kafka_consumer,
-        extra=(MB_S,),
-        rounds_max=2,
     ),
     Row(
         "shards-light",
@@ -485,35 +402,6 @@ ROWS = [
         limits=(Limit("start_seconds", 0.1, 0.05), Limit("resident_mib", 48, 32)),
     ),
     Row(
-        "kill-active",
-        "SIGKILL with 4 GB in active segments: from the start of the process to the first acknowledged record",
-        ("flowstone", "kafka"),
-        Metric("first_ack_seconds", "s to the first acknowledged record"),
-        run=starts.after_kill,
-        extra=(Metric("all_acks_seconds", "s until all four partitions"),),
-        limits=(Limit("first_ack_seconds", 2, 1),),
-    ),
-    Row(
-        "partitions-10k",
-        "10,000 partitions: until all took a record after creation, and after SIGKILL",
-        ("flowstone", "kafka"),
-        Metric("restart_seconds", "s back after SIGKILL"),
-        run=starts.many_partitions,
-        extra=(Metric("created_seconds", "s created and written to"), Metric("idle_percent", "% of a core idle"), MIB),
-        limits=(Limit("created_seconds", 5, 2), Limit("restart_seconds", 5, 2), Limit("resident_mib", 300, 150), Limit("idle_percent", 3, 1)),
-        rounds_max=2,
-    ),
-    Row(
-        "trickle-10k",
-        "10,000 partitions, one 1 KiB record a second each: 10,000 requests/s",
-        ("flowstone", "kafka"),
-        Metric("cores", "cores used"),
-        run=starts.trickle,
-        extra=(Metric("requests_s", "requests/s", 0, more_is_better=True), Metric("p99_ms", "p99 ms"), MIB),
-        limits=(Limit("requests_s", 9_900, 9_900), Limit("cores", 1, 0.5)),
-        rounds_max=2,
-    ),
-    Row(
         "cold-read",
         "50 MB/s of 64 KiB batches beside a reader of what is on disk only: p99 with the reader by p99 without",
         ("flowstone", "kafka"),
@@ -534,27 +422,6 @@ ROWS = [
         extra=(Metric("transactions_s", "transactions/s", 0, more_is_better=True),),
     ),
     Row(
-        "transactions-serial",
-        "one producer, with one transaction of one 1000-byte record after the other",
-        ("flowstone", "kafka"),
-        Metric("transaction_ms", "ms a transaction"),
-        coordinated.Transact(1),
-        limits=(Limit("transaction_ms", 10, 2),),
-        run=coordinated.transactions,
-        new=coordinated.new,
-        agree=0.15,
-    ),
-    Row(
-        "share-consumer",
-        "kafka-share-consumer-perf-test with its defaults",
-        ("flowstone", "kafka"),
-        CPU_GB,
-        Tool("kafka-share-consume", coordinated.share_consume, 1_000_000, reads=True, printed=coordinated.share_consumed),
-        (Goal("kafka", 2, 4),),
-        run=steady.run_tool,
-        new=coordinated.new,
-    ),
-    Row(
         "groups-1000",
         "1,000 consumer groups of 10 members on 10,000 connections, each with a heartbeat and an offset commit every 5 s",
         ("flowstone", "kafka"),
@@ -566,14 +433,6 @@ ROWS = [
         extra=(P99, MIB),
     ),
     Row(
-        "rebalance",
-        "librdkafka with group.protocol=consumer, 10 groups: from the revocation of a partition to its assignment to a new member",
-        ("flowstone", "kafka"),
-        Metric("handover_max_s", "s at most"),
-        run=coordinated.rebalance,
-        extra=(Metric("handover_median_s", "s in the median"),),
-    ),
-    Row(
         "compaction",
         "compaction of 1 GB: 100-byte values, 1 million keys",
         ("flowstone", "kafka"),
@@ -581,15 +440,6 @@ ROWS = [
         goals=(Goal("kafka", 3, 5),),
         run=lambda bench, _row, side: compacted.cost(bench, side, compacted.USUAL),
         extra=(MB_S,),
-    ),
-    Row(
-        "compaction-p99",
-        "1,000 requests/s of one 1 KiB record beside that compaction: p99 with the compaction by p99 without",
-        ("flowstone", "kafka"),
-        Metric("p99_factor", "x p99"),
-        run=compacted.beside_producer,
-        extra=(Metric("p99_alone_ms", "p99 ms alone"), Metric("p99_beside_ms", "p99 ms beside")),
-        limits=(Limit("p99_beside_ms", 10, 10),),
     ),
     Row(
         "keys-10m",
@@ -601,17 +451,14 @@ ROWS = [
         limits=(Limit("more_mib", 144, 136),),
         rounds_max=2,
     ),
-    *(
-        Row(
-            name,
-            f"1 GB of 64 KiB batches is uploaded to SeaweedFS{how} and replayed; Kafka has Aiven's plugin",
-            ("flowstone", "kafka"),
-            CPU_GB,
-            goals=(Goal("kafka", 2, 3),),
-            run=lambda bench, _row, side, how=how: tiered.cost(bench, side, encrypts=bool(how)),
-            extra=(Metric("upload_per_gb", "CPU-s/GB uploaded"), Metric("replay_per_gb", "CPU-s/GB replayed"), MB_S),
-        )
-        for name, how in (("tiered-s3", ""), ("tiered-encrypted", " with encryption"))
+    Row(
+        "tiered-s3",
+        "1 GB of 64 KiB batches is uploaded to SeaweedFS and replayed; Kafka has Aiven's plugin",
+        ("flowstone", "kafka"),
+        CPU_GB,
+        goals=(Goal("kafka", 2, 3),),
+        run=lambda bench, _row, side: tiered.cost(bench, side),
+        extra=(Metric("upload_per_gb", "CPU-s/GB uploaded"), Metric("replay_per_gb", "CPU-s/GB replayed"), MB_S),
     ),
     Row(
         "offsets-10m",

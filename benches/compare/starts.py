@@ -15,7 +15,6 @@ from places import DATA
 
 PATIENCE_SECONDS = 300
 SETTLE_SECONDS = 3
-TOPICS, PARTITIONS_OF_EACH = 10, 1000
 DROP_CACHES = Path("/proc/sys/vm/drop_caches")
 
 
@@ -38,13 +37,6 @@ def answers(broker, began):
         except OSError:
             time.sleep(0.001)
     raise OSError(f"no answer within {PATIENCE_SECONDS} s")
-
-
-def touched(broker, began, **options):
-    """Seconds from `began` until every partition took a record, and until the first did."""
-    offset = time.monotonic() - began
-    told = blast("touch", broker, patience_seconds=PATIENCE_SECONDS, **options)
-    return offset + told["all"], offset + told["first"]
 
 
 def idle(bench, broker):
@@ -80,77 +72,6 @@ def empty_start(bench, row, side):
         seconds = answers(broker, launch(broker))
         bench.progress("idle")
         return told({"start_seconds": seconds} | idle(bench, broker))
-    finally:
-        remove(broker)
-
-
-def after_kill(bench, row, side):
-    """SIGKILL with 4 GB in active segments, cold caches, and the time to the first record that is acknowledged again."""
-    gb = 1 if bench.is_quick else 4.25
-    broker = new(side.kind)
-    try:
-        broker.start()
-        # One segment a partition takes it all, so all of it is active.
-        blast("create", broker, topic="active", partitions=4, config="segment.bytes=2147483647")
-        blast("touch", broker, topic="active")
-        bench.progress(f"writing {gb} GB")
-        fill(broker, "active", gb * 1e9, **MEGABYTES)
-        broker.kill()
-        is_cold = forget_caches()
-        bench.progress("starting again")
-        every, first = touched(broker, launch(broker), topic="active")
-        blast("fetch", broker, topic="active", mode="verify", connections=4, seconds=2)
-        return told({"first_ack_seconds": first, "all_acks_seconds": every, "written_gb": gb, "is_cold": is_cold})
-    finally:
-        remove(broker)
-
-
-def create_many(broker):
-    began = time.monotonic()
-    blast("create", broker, topic="many", topics=TOPICS, partitions=PARTITIONS_OF_EACH)
-    return touched(broker, began, topic="many", topics=TOPICS, connections=16, in_flight=5, value_bytes=100)[0]
-
-
-def many_partitions(bench, row, side):
-    """Ten thousand partitions: created and written to, idle, and back after SIGKILL."""
-    broker = new(side.kind)
-    try:
-        broker.start()
-        bench.progress("creating")
-        created = create_many(broker)
-        bench.progress("idle")
-        quiet = idle(bench, broker)
-        broker.kill()
-        is_cold = forget_caches()
-        bench.progress("starting again")
-        every, _first = touched(broker, launch(broker), topic="many", topics=TOPICS, connections=16, in_flight=5, value_bytes=100)
-        return told({"created_seconds": created, "restart_seconds": every, "is_cold": is_cold} | quiet)
-    finally:
-        remove(broker)
-
-
-def trickle(bench, row, side):
-    """Ten thousand partitions that each get one record a second."""
-    from steady import figures, window
-
-    broker = new(side.kind)
-    try:
-        broker.start()
-        bench.progress("creating")
-        create_many(broker)
-        # Every connection has partitions of its own, so that each gets its record once a second.
-        rate = TOPICS * PARTITIONS_OF_EACH
-        producer = Blast("produce", broker, topic="many", topics=TOPICS, connections=100, in_flight=20, value_bytes=1024, rate=rate, stick=True)
-        try:
-            bench.progress("warming up")
-            bench.sleep(bench.seconds)
-            bench.progress("measuring")
-            spent = window(bench, broker, [producer], bench.seconds)
-            rss, peak = measure.resident(broker.pids)
-            producer.stop()
-        finally:
-            producer.close()
-        return figures(spent) | {"resident": rss, "resident_peak": peak, "raw": spent}
     finally:
         remove(broker)
 

@@ -10,12 +10,14 @@ from types import SimpleNamespace
 import places  # noqa: F401 (makes tools/testing/clients/harness importable)
 
 # isort: split
-import brokers
+import agenda
 import keyed
+import nodes
+import options
 import page
 import pytest
 import search
-import stepper
+import stream
 import topology
 from limits import Drive, Network, Usage, limits_of
 from search import Step
@@ -75,28 +77,74 @@ def test_drives_are_divided_or_shared():
     assert [topology.split(drives, 3) for drives in ("a", "ab", "abcdef")] == [[["a"]] * 3, [["a"], ["b"], ["a"]], ["ab", "cd", "ef"]]
 
 
-def test_both_brokers_are_sized_for_their_cpus():
-    def sized(side, cpu_count):
-        return keyed.sized(brokers.SIDES[side].kind, range(cpu_count), [Path("/a"), Path("/b")], 1, 128 << 30)
-
-    threads = ("num.network.threads", "num.io.threads", "num.replica.fetchers")
-    assert [sized("kafka", 1).settings[key] for key in threads] == ["3", "8", "1"], "Kafka's defaults"
-    assert [sized("kafka", 64).settings[key] for key in threads] == ["32", "64", "16"]
-    assert (sized("kafka", 64).heap, sized("flowstone", 64).settings["flowstone.shards"]) == ("6144M", "64")
-    for side in "flowstone", "kafka":
-        assert (sized(side, 64).cpu_list, sized(side, 64).settings["log.dirs"]) == (list(range(64)), "/a,/b")
+def server(name, cores=32, gib=256, drives=("/a", "/b")):
+    return nodes.Machine(name, f"{name}.lan", [topology.Core(0, (cpu, cpu + cores)) for cpu in range(cores)], gib << 30, drives)
 
 
-def searched(knee, capacity, paused=()):
-    """The steps with a broker that meets the bound up to `knee`, except in the steps with the numbers in `paused`."""
+def keys_of(node, layout, **choices):
+    return dict(line.split("=", 1) for line in nodes.properties(node, layout.nodes, **({"is_kafka": True, "has_tls": False} | choices)).splitlines())
+
+
+def test_a_broker_gets_its_whole_host_and_listens_only_on_its_address():
+    layout = nodes.lay_out([server(name) for name in "abcd"], [server("e", 4)], 3, None, None, 9000)
+    assert (layout.cores, layout.client_cpus) == (128, {"e": list(range(8))})
+    assert {(len(node.cpus), node.port, node.memory_bytes) for node in layout.nodes} == {(64, 9000, 32 << 30)}
+    third, fourth = (keys_of(node, layout) for node in layout.nodes[2:])
+    assert (third["listeners"], third["log.dirs"]) == ("BROKER://c.lan:9000,CONTROLLER://c.lan:9001", "/a/node-3/data,/b/node-3/data")
+    assert (fourth["process.roles"], fourth["listeners"]) == ("broker", "BROKER://d.lan:9000")
+    assert fourth["controller.quorum.voters"] == "1@a.lan:9001,2@b.lan:9001,3@c.lan:9001"
+    assert [third[key] for key in ("num.network.threads", "num.io.threads", "num.replica.fetchers")] == ["32", "64", "16"]
+    assert "-Xmx6144m" in nodes.commands(layout.nodes[0], None)[1]
+    assert keys_of(layout.nodes[0], layout, is_kafka=False)["flowstone.memory.bytes"] == str((32 << 30) * 7 // 10)
+
+
+def test_a_single_host_has_three_brokers_and_the_clients():
+    host = replace(server("a", 4, 24, ["/größe"]), address="::1")
+    layout = nodes.lay_out([host], [host], 3, None, None, 9000)
+    assert [(node.cpus, node.port, node.memory_bytes >> 30) for node in layout.nodes] == [([0, 4], 9000, 2), ([1, 5], 9002, 2), ([2, 6], 9004, 2)]
+    assert layout.client_cpus == {"a": [3, 7]}
+    keys = keys_of(layout.nodes[1], layout, has_tls=True)
+    assert (keys["advertised.listeners"], keys["listener.security.protocol.map"]) == ("BROKER://[::1]:9002", "BROKER:SSL,CONTROLLER:SSL")
+    assert (keys["log.dirs"], keys["num.io.threads"]) == (r"/gr\u00f6\u00dfe/node-2/data", "8")
+    for cores, memory_bytes in (4, None), (None, 9 << 30):
+        with pytest.raises(ValueError, match="a has"):
+            nodes.lay_out([host], [host], 3, cores, memory_bytes, 9000)
+
+
+def step_of(rate, p99_ms, capacity=10**9):
+    usages = (Usage("a", client=0.3, broker=0.95),)
+    step = Step(rate, 10, min(rate, capacity), p99_ms / 5, p99_ms, p99_ms, rate > capacity, us_per_record=20, machine_us_per_record=25, usages=usages)
+    return replace(step, limits=limits_of(usages, BOUND_MS, True))
+
+
+def searched(knee, capacity, paused=(), rate_max=None):
+    """The short steps with a broker that meets the bound up to `knee`, except in the steps with the numbers in `paused`."""
     steps = []
-    while rate := search.next_rate(steps, 2000, BOUND_MS):
-        is_paused = len(steps) in paused
-        p99_ms = 10 * BOUND_MS if is_paused else BOUND_MS * rate / knee
-        usage = Usage(client=0.3, broker=0.95)
-        steps.append(Step(rate, 10, min(rate, capacity), p99_ms / 5, p99_ms, p99_ms, is_paused or rate > capacity, None, 20, usage, limits_of(usage, 50, True)))
+    while rate := search.next_rate(steps, 2000, BOUND_MS, rate_max):
+        steps.append(step_of(rate, 10 * BOUND_MS, 0) if len(steps) in paused else step_of(rate, BOUND_MS * rate / knee, capacity))
         assert len(steps) < 40
     return steps
+
+
+def held(steps, drive_rate=10**9):
+    """Adds the long steps, in which the page cache cannot hide the speed of the drives."""
+    while rate := search.next_held(steps, BOUND_MS):
+        steps = [*steps, replace(step_of(rate, BOUND_MS), is_held=True, stored=drive_rate if rate > drive_rate else None)]
+    return steps
+
+
+def test_the_result_is_a_rate_that_the_drives_carry_for_long():
+    short = searched(64_000, 100_000)
+    assert [search.best(held(short, drive_rate), BOUND_MS).rate for drive_rate in (64_000, 60_000, 40_000)] == [64_000, 54_400, 32_000]
+    assert search.best(short, BOUND_MS) is search.best(held(short, 1000), BOUND_MS) is None
+
+
+@pytest.mark.parametrize(("knee", "kind"), [(64_000, "cap"), (4000, "broker")])
+def test_no_step_exceeds_the_rate_limit(knee, kind):
+    steps = held(searched(knee, 100_000, rate_max=5000))
+    best = search.best(steps, BOUND_MS)
+    assert (max(step.rate for step in steps), best.rate) == (5000, min(knee, 5000))
+    assert [limit.kind for limit in search.limits_above(steps, best, BOUND_MS)] == [kind]
 
 
 @pytest.mark.parametrize("knee", [600, 1999, 2000, 6100, 60_000, 127_999, 9_000_000])
@@ -127,25 +175,30 @@ def test_a_broker_may_meet_the_bound_at_no_rate():
     assert (good, missed.rate) == (None, 500)
 
 
+def test_the_consumers_can_fall_behind_within_any_step():
+    assert [search.behind_seconds(*case) for case in ((10, 50), (10, 500), (0.6, 50), (10, 20_000))] == [1, 2, 0.3, 5]
+
+
 def test_a_step_with_an_error_does_not_count():
     assert not Step(1000, p99_ms=1, failure="a replica has left the ISR").meets(BOUND_MS)
 
 
 def test_quantiles_come_from_the_records_of_all_processes():
     def process(**answer):
-        return SimpleNamespace(ask=lambda _order: answer)
+        return SimpleNamespace(say=lambda _order: None, answer=lambda: answer | {"errors": 0})
 
-    clients = stepper.Clients(2, [0, 1], stepper.Access())
+    clients = stream.Clients(None, 2, {}, None)
+    assert clients.groups_of({"d": [3, 4], "e": [7]}) == [("d", [3]), ("e", [7])]
     clients.processes = [process(end_to_end_us=[[1000, 980]]), process(end_to_end_us=[[1000, 5], [9000, 5], [70_000, 10]])]
     assert clients.latencies_ms(0.5, 0.99, 0.999) == [1, 9, 70]
     clients.processes = [process(end_to_end_us=[[2000, 100]], send_delay_us=[[0, 90], [500_000, 10]])]
     assert clients.latencies_ms(0.5, 0.99) == [2, 502], "a record that was sent late counts from when it was due"
 
 
-IDLE = Usage(client=0.3, broker=0.4, broker_thread=0.5)
+IDLE = Usage("a", client=0.3, broker=0.4, broker_thread=0.5)
 SSD = Drive("nvme0n1", mb_s=500, bare_mb_s=3000, busy=1.0, write_ms=0.2)
-LAN = Network(link=0.3, round_trip_ms=0.2, lost=0.0)
-REMOTE = Usage(client=0.3, network=LAN)
+LAN = Network(mb_s=300, link=0.3, round_trip_ms=0.2, lost=0.0)
+REMOTE = Usage("d", client=0.3, network=LAN)
 
 
 @pytest.mark.parametrize(
@@ -170,19 +223,24 @@ REMOTE = Usage(client=0.3, network=LAN)
     ],
 )
 def test_the_limit(usage, waits_for_flush, kinds):
-    assert [limit.kind for limit in limits_of(usage, BOUND_MS, waits_for_flush)] == kinds.split()
+    assert [limit.kind for limit in limits_of([usage], BOUND_MS, waits_for_flush)] == kinds.split()
 
 
-def sample(cores, knee, **usage):
-    steps = [replace(step, limits=limits_of(replace(step.usage, **usage), BOUND_MS, True)) for step in searched(knee, 3000 + 2 * knee)]
-    steps.append(Step(2 * steps[-1].rate + 10**3, failure="5 requests were refused"))
-    setup = {"cluster": "a:9092", "client": "blast", "clients": 4, "client_cpus": [[1]], "partitions": 100, "replicas": 1, "warm_up_seconds": 120}
-    return keyed.Search("keyed records", 1, cores=cores).sample(steps, replace(steps[0], rate=search.UNLIMITED), BOUND_MS, setup)
+def sample(cores, knee, gap_seconds=1, **usage):
+    steps = held(searched(knee, 3000 + 2 * knee))
+    steps = [replace(step, limits=limits_of([replace(step.usages[0], **usage)], BOUND_MS, True)) for step in steps]
+    steps.append(Step(2 * max(step.rate for step in steps), failure="5 requests were refused"))
+    load = {"client": "blast", "clients": 4, "client_cpus": [{"host": "d", "cpus": [1]}], "producer": ["linger.ms=5"], "partitions": 100, "has_tls": False}
+    setup = load | {"version": "1.0", "replicas": 3, "topic": {}, "warm_up_seconds": 120, "brokers": [], "properties": "node.id=1"}
+    found = keyed.outcome(steps, replace(steps[0], rate=search.UNLIMITED), BOUND_MS) | {"setting": "defaults", "title": "Defaults", "setup": setup}
+    return keyed.sample("keyed records", cores, [found]) | {"kill": {"gap_seconds": gap_seconds}}
 
 
 def document(*rows):
     entries = [{"side": side, "title": title, "durability": "flushed", "samples": samples} for side, title, samples in rows]
-    return json.loads(json.dumps({"machine": {"line": "a machine"}, "options": {}, "rows": entries, "failures": []}))
+    hosts = [{"name": "<b>", "roles": ["brokers", "clients"], "line": "a machine", "drives": [{"file_system": "xfs", "bare_mb_s": None}]}]
+    found = {"machine": {"date": "today", "commit": "1"}, "hosts": hosts, "command": "make bench", "rows": entries, "failures": []}
+    return json.loads(json.dumps(found))
 
 
 class Parsed(HTMLParser):
@@ -211,17 +269,35 @@ def test_the_page_has_the_median_the_charts_and_the_limit_and_loads_nothing():
             ("kafka", "Kafka", [{"cpu_per_gb": 1}]),
         )
     )
-    assert "Within a p99 of 50 ms on 2 cores, Flowstone carried 128,000* records/s, and Kafka met the bound at no rate." in parsed.text
-    assert "32,0008,000 to 64,000" in parsed.text
-    assert "other than the brokers' cores: the client." in parsed.text
-    assert parsed.tags.count("svg") == 3, "the rate over the cores, and the latency for each number of cores"
+    one, two = parsed.text.split("Keyed records on ")[1:]
+    assert "32,000 records/s8,000 to 64,000" in one
+    assert "8.0 \N{MULTIPLICATION SIGN}Kafka's sustained rate" in one
+    assert "128,000* records/s0 records/s" in two
+    assert "They were limited by: the clients." in two
+    assert "The broker's CPU. a: The broker's cores were 95% busy." in one
+    assert "node.id=1" in one
+    assert parsed.tags.count("svg") == 5, "the rate over the cores, and the latency and the CPU time for each number of cores"
     assert not {"script", "link", "img"} & set(parsed.tags)
     assert not {"src", "href"} & parsed.attributes
 
 
+def test_the_page_names_each_row_in_which_kafka_wins():
+    def losses(**sides):
+        text = Parsed(document(*((side.replace("_", "-"), side, [found]) for side, found in sides.items()))).text
+        return text.partition("Where Kafka wins")[2].partition("Latency and CPU time")[0]
+
+    assert "In no row" in losses(flowstone=sample(1, 8000), kafka=sample(1, 8000))
+    lost = losses(flowstone=sample(1, 8000), kafka_flush=sample(1, 4000, 0.5), flowstone_written=sample(1, 32_000), kafka=sample(1, 16_000))
+    assert "within a p99 of 50 msDefaults16,000 against 8,000 records/s\n" in lost
+    assert "A broker is killed0.50 against 1.00 s\n" in lost
+    assert "32,000" not in lost
+
+
 def test_two_runs_share_a_page_and_their_names_are_only_text():
     parsed = Parsed(*[document(("cluster", "<script>", [sample(None, knee)])) for knee in (4000, 16_000)])
-    assert "<script>, run 1 carried 4,000 records/s, and <script>, run 2 carried 16,000" in parsed.text
+    assert "<script>, run 1flushed<script>, run 2flushed" in parsed.text
+    assert "4,000 records/s16,000 records/s" in parsed.text
+    assert "Brokers on <b>" in parsed.text
     assert "script" not in parsed.tags
 
 
@@ -233,8 +309,8 @@ def chosen(monkeypatch):
     main = runpy.run_path(str(Path(__file__).with_name("__main__.py")))
 
     def choose(words):
-        options = main["options_of"](words.split())
-        return [row.name for row in main["rows_of"](options)], options.brokers
+        given = options.options_of(words.split())
+        return [row.name for row in main["rows_of"](given)], given.brokers
 
     return choose
 
@@ -248,11 +324,27 @@ def test_the_options_choose_the_rows(chosen):
     assert chosen("--rows produce-16k --brokers kafka") == (["produce-16k"], ["kafka"])
     assert chosen("--cores 4,1")[0] == ["keyed-c1", "keyed-c4"]
     assert chosen("--cluster a:9092") == (["keyed-rf3"], ["cluster"])
+    assert [chosen(f"--hosts {hosts} --drives /only/there")[0] for hosts in ("a", "a,b", "a,b,c")] == [["keyed"], ["keyed"], ["keyed-rf3"]]
+
+
+def test_the_default_run_on_hosts_has_four_sides_and_takes_about_an_hour(monkeypatch):
+    monkeypatch.setattr("os.environ", {"HOSTS": "a, b, c", "CLIENTS": "d,e", "DRIVES": "/mnt/nvme"})
+    main = runpy.run_path(str(Path(__file__).with_name("__main__.py")))
+    given = options.options_of([])
+    turns = main["turns_of"](given, main["rows_of"](given))
+    assert [side.name for _, side, _ in turns] == ["flowstone", "flowstone-written", "kafka", "kafka-flush"]
+    seconds = agenda.seconds_of_parts(given, turns)
+    assert [name.split("/")[-1] for name in seconds] == ["defaults", "batched", "catch_up", "kill"] * 4
+    assert 45 < sum(seconds.values()) / 60 < 75
 
 
 @pytest.mark.parametrize(
     "words",
-    ["--cores 8", "--cores 0", "--p99-ms nan", "--drives /dev/null", "--brokers baseline", "--cluster a:1 --rows start", "--cluster a:1 --cluster-user u"],
+    [
+        *("--cores 8", "--cores 0", "--p99-ms nan", "--drives /dev/null", "--brokers baseline", "--cluster a:1 --rows start"),
+        *("--cluster a:1 --cluster-user u", "--cluster a:1 --hosts a", "--clients d", "--hosts a,ops@a", "--hosts a,,b", "--hosts a --drives relative"),
+        *("--hosts a --rows start", "--hosts a,b --rows keyed-rf3", "--settings fast", "--tls yes", "--memory-gib 1", "--port 22"),
+    ],
 )
 def test_wrong_options_are_refused(chosen, words):
     with pytest.raises(SystemExit, match="2"):

@@ -15,7 +15,7 @@ from clients import ClientFailed, blast, fill
 from harness import aiven, s3
 from harness.broker import Broker
 from harness.command import PATIENT, Command
-from harness.tiered import Bucket, encrypted
+from harness.tiered import Bucket
 from harness.until import until
 from places import BENCH, CLIENT_CPU, DATA
 
@@ -40,10 +40,10 @@ def seaweed() -> Iterator[s3.Seaweed]:
         shutil.rmtree(FOLDER)
 
 
-def cost(bench: Any, side: Side, *, encrypts: bool) -> dict[str, Any]:  # noqa: ANN401 (__main__.py imports this file)
+def cost(bench: Any, side: Side) -> dict[str, Any]:  # noqa: ANN401 (__main__.py imports this file)
     """The CPU time for a GB that is uploaded and replayed. A first topic warms the broker up."""
     with seaweed() as server:
-        settings = Bucket(server).settings | (encrypted(FOLDER, "a") if encrypts else {})
+        settings = Bucket(server).settings
         settings = aiven.settings(settings) if side.kind.name == "kafka" else settings
         with brokers.running(brokers.new(replace(side.kind, settings=side.kind.settings | settings))) as broker:
             upload_and_replay(bench, broker, server, "warm-up")

@@ -4,7 +4,8 @@ A core is a physical core with all its SMT threads, and belongs either to a brok
 the next. The clients begin at the other end.
 """
 
-from collections.abc import Iterable, Sequence
+import re
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import zip_longest
 from pathlib import Path
@@ -12,6 +13,8 @@ from typing import TypeVar
 
 T = TypeVar("T")
 SYSFS = Path("/sys/devices/system/cpu")
+IN_SYSFS = ("cpu*/topology/thread_siblings_list", "cpu*/node*")
+PATTERNS = tuple(f"{SYSFS}/{pattern}" for pattern in IN_SYSFS)
 
 
 @dataclass(frozen=True, order=True)
@@ -29,12 +32,17 @@ class Allotment:
 
 
 def read(allowed: Iterable[int], sysfs: Path = SYSFS) -> list[Core]:
-    """The cores of these CPUs. A CPU that sysfs does not describe is a core of its own."""
+    """The cores of these CPUs on this machine."""
+    return cores_of(allowed, {str(path): path.read_text() if path.is_file() else "" for pattern in IN_SYSFS for path in sysfs.glob(pattern)})
+
+
+def cores_of(allowed: Iterable[int], texts: Mapping[str, str]) -> list[Core]:
+    """`texts` has the files of PATTERNS. A CPU that sysfs does not describe is a core of its own."""
+    siblings = {int(it[1]): text for path, text in texts.items() if (it := re.search(r"/cpu(\d+)/topology/thread_siblings_list$", path))}
+    nodes = {int(it[1]): int(it[2]) for path in texts if (it := re.search(r"/cpu(\d+)/node(\d+)$", path))}
     found: dict[tuple[int, str], list[int]] = {}
     for cpu in sorted(allowed):
-        siblings = sysfs / f"cpu{cpu}/topology/thread_siblings_list"
-        node = next((int(link.name.removeprefix("node")) for link in sysfs.glob(f"cpu{cpu}/node[0-9]*")), 0)
-        found.setdefault((node, siblings.read_text() if siblings.exists() else str(cpu)), []).append(cpu)
+        found.setdefault((nodes.get(cpu, 0), siblings.get(cpu, str(cpu))), []).append(cpu)
     cores = sorted(Core(node, tuple(cpus)) for (node, _), cpus in found.items())
     # The two CPUs of a small virtual machine are often one core. The clients then need one of its threads.
     return cores if len(cores) > 1 else [Core(cores[0].node, (cpu,)) for cpu in cores[0].cpus]
@@ -53,8 +61,8 @@ def counts(cores: int, brokers: int) -> list[int]:
 
 
 def allot(cores: Sequence[Core], count: int, brokers: int) -> Allotment:
-    """Gives `count` cores to the brokers together. On a machine with one CPU, the clients share it."""
-    assert 1 <= count <= counts_max(len(cores))
+    """Gives `count` cores to the brokers together. If none is left, the clients share them."""
+    assert 1 <= count <= len(cores)
     return Allotment([cpus_of(part) for part in split(cores[:count], brokers)], cpus_of(cores[count:][::-1] or cores))
 
 

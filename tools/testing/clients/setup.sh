@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos chromium jars applications omb aiven python lint librdkafka rdkafka-perf node go deny valgrind profdata perf inferno charts xfs faketime network image containers packages repository package-tests release-tests ansible machine arm promtool fips released seaweedfs
+#   base kcat kerberos chromium jars applications omb aiven python lint librdkafka node go deny valgrind profdata perf inferno xfs faketime network image containers packages repository package-tests release-tests ansible login machine arm promtool fips released seaweedfs
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -65,7 +65,7 @@ declare_packages() {
         want maven "fetches Kafka by name from Maven Central" mvn --version ;;
       applications) want postgresql "the database that Debezium reads" compgen -G '/usr/lib/postgresql/*/bin/initdb' ;;
       python) want python3-venv "Python clients, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
-      librdkafka | rdkafka-perf)
+      librdkafka)
         want build-essential "builds librdkafka's test suite" c++ --version
         want libssl-dev "TLS and SCRAM in librdkafka's test suite" test -e /usr/include/openssl/ssl.h
         want libzstd-dev "zstd in librdkafka's test suite" test -e /usr/include/zstd.h
@@ -112,6 +112,7 @@ declare_packages() {
         want openssh-client "reaches the tests' hosts" ssh -V
         want python3-apt "Ansible installs the deb with it" /usr/bin/python3 -c 'import apt'
         want iproute2 "connects the tests' hosts" ip -V ;;
+      login) want openssh-client "reaches the tests' hosts" ssh -V ;;
       machine)
         want qemu-system-x86 "a virtual machine to install in" qemu-system-x86_64 --version
         want swtpm "its TPM" swtpm --version
@@ -125,7 +126,6 @@ declare_packages() {
         want perl "builds the FIPS module" perl -MFindBin -e 1
         want unifdef "checks the source of the FIPS module" command -v unifdef ;;
       lint) want python3-venv "ruff and mypy, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
-      charts) want python3-venv "draws charts, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
       node | go | deny | inferno | promtool | seaweedfs | released) ;;
       *) echo "setup.sh: unknown thing '$thing'" >&2; exit 2 ;;
     esac
@@ -225,22 +225,6 @@ bring_librdkafka() {
   mark_done "$stamp"
 }
 
-bring_rdkafka-perf() {
-  bring_librdkafka
-  [ -x "$clients/librdkafka/examples/rdkafka_performance" ] && return
-  make -C "$clients/librdkafka/examples" rdkafka_performance >>"$clients/librdkafka.log" 2>&1 || { tail -n 20 "$clients/librdkafka.log" >&2; exit 1; }
-}
-
-bring_charts() {
-  local stamp=charts-$(sum_of "$repo/benches/compare/requirements.txt")
-  done_before "$stamp" && return
-  say "matplotlib into $clients/charts"
-  rm -rf "$clients/charts"
-  python3 -m venv "$clients/charts"
-  "$clients/charts/bin/pip" -q --disable-pip-version-check install -r "$repo/benches/compare/requirements.txt"
-  mark_done "$stamp"
-}
-
 bring_node() {
   command -v npm >/dev/null || { say "no npm on this machine: the Node clients are left out"; return; }
   local stamp=node-$(sum_of "$here/node/package.json" "$here/node/package-lock.json")
@@ -303,22 +287,28 @@ bring_promtool() { unpack prometheus promtool "plays alert rules"; }
 
 bring_release-tests() { unpack docker-registry docker-registry "receives the image of a release"; }
 
-# sshd and sudo are unpacked, not installed: only the tests' hosts run them.
 bring_ansible() {
+  bring_login
   local requirements=$repo/packaging/requirements-ansible.txt
   local stamp=ansible-$(sum_of "$requirements")
   done_before "$stamp" && return
-  say "Ansible into $clients/ansible, and sshd and sudo into $build/tools/login"
-  rm -rf "$clients/ansible" "$build/tools/login"
+  say "Ansible into $clients/ansible"
+  rm -rf "$clients/ansible"
   python3 -m venv "$clients/ansible"
   "$clients/ansible/bin/pip" -q --disable-pip-version-check install -r "$requirements"
+  mark_done "$stamp"
+}
+
+# sshd and sudo are unpacked, not installed: only the tests' hosts run them.
+bring_login() {
+  [ -x "$build/tools/login/usr/sbin/sshd" ] && [ -x "$build/tools/login/usr/bin/sudo" ] && return
+  say "sshd and sudo into $build/tools/login"
   mkdir -p "$build/tools/login"
   (
     cd "$build/tools/login"
     apt-get -qq download openssh-server openssh-sftp-server libwrap0 sudo
     for package in *.deb; do dpkg-deb -x "$package" . && rm "$package"; done
   )
-  mark_done "$stamp"
 }
 
 # Docker is unpacked, not installed: the tests start a daemon of their own. Needs `jars` and `python`.

@@ -334,6 +334,14 @@ def timing(run: Run) -> None:
     run.steps("Tests with upper limits on real time", [*jobs, *by_function(slow("timing"), ".")])
 
 
+def bench(run: Run) -> None:
+    run.step(setup("jars", "python", "login", "network"))
+    run.step(build("release", "blast", "broker", "cli"))
+    compare = REPO / "benches" / "compare"
+    programs = {"FLOWSTONED": str(RELEASE / "flowstoned"), "BLAST": str(RELEASE / "flowstone-blast")}
+    run.step(pytest("make bench on four hosts with SSH", compare / "test_hosts.py", "jvm", PYTHONPATH=str(compare), **programs))
+
+
 def audit(run: Run) -> None:
     run.step(setup("deny"))
     installed = BUILD / "tools" / "bin" / "cargo-deny"
@@ -369,6 +377,7 @@ ALL = {
     "fips": Part(fips, 15),
     "packages": Part(packages, 45),
     "containers": Part(containers, 35),
+    "bench": Part(bench, 6),
     "faults": Part(faults, 50),
     "epoll": Part(epoll, 15),
     "timing": Part(timing, 45),
