@@ -92,7 +92,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot read some records of {{ $labels.topic }}-{{ $labels.partition }}"
-          action: "The broker has not repaired the segment from another replica, and its log says why. Start the replicas that are down, or see docs/repair.md. `flowstone doctor` names the file."
+          action: "The broker has not repaired the segment from another replica, and has dropped nothing. `flowstone cluster health` names the file and the reason. See docs/repair.md."
       - alert: FlowstoneUncleanablePartitions
         expr: kafka_log_logcleanermanager_uncleanable_partitions_count{job="flowstone"} > 0
         for: 5m

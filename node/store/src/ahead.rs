@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use flowstone_batch::HEADER_LEN;
-use flowstone_log::{Cut, CutEnd, Wanted, cut, cut_first};
+use flowstone_log::{Cut, CutEnd, OnDisk, Wanted, cut, cut_first};
 use flowstone_runtime::{PAGE_BYTES, give_way, now};
 use flowstone_types::{Instant, Offset};
 
@@ -27,8 +27,8 @@ pub(crate) const CURSORS_MAX: usize = 4096;
 /// Where readers continue in a segment.
 #[derive(Clone)]
 pub(crate) struct Cursor {
-    /// The segment, from its base up to the next one's.
-    segment: Range<Offset>,
+    /// The base offset of the segment.
+    base: Offset,
     /// The position of their next batch.
     pub position: u64,
     /// Bytes that they have taken in a row.
@@ -50,7 +50,7 @@ struct Ahead {
 
 impl Ahead {
     /// The next batches that are ready: those in the first window, or the one that begins there.
-    fn cut(&mut self, wanted: Wanted, segment: &Range<Offset>) -> Cut {
+    fn cut(&mut self, wanted: Wanted, segment: &OnDisk) -> Cut {
         let windows = self.ready.make_contiguous();
         let found = cut(windows.first().map_or(&[], AsRef::as_ref), wanted, Some(segment));
         if found.range.end == 0 && matches!(found.end, CutEnd::Window(_)) {
@@ -83,9 +83,7 @@ impl Ahead {
 impl Inner {
     /// The batches that follow an earlier read up to `wanted.from`. Returns `None` if there was no such read.
     pub(crate) async fn read_ahead(self: &Rc<Self>, wanted: Wanted) -> Option<ReadOut> {
-        let Cursor { segment, position, served, .. } =
-            self.shard.take_cursor(self.id, wanted.from)?;
-        let base = segment.start;
+        let Cursor { base, position, served, .. } = self.shard.take_cursor(self.id, wanted.from)?;
         let ready = VecDeque::new();
         let coming = VecDeque::new();
         let mut ahead = Ahead { position, ready, coming, end: position };
@@ -99,7 +97,9 @@ impl Inner {
             }
             let at_least_one = wanted.at_least_one && is_first;
             // A batch that begins earlier would overlap the one that the reader has got last.
-            let segment = out.next..segment.end;
+            let offsets = out.next..self.written_end(base);
+            let segment =
+                OnDisk { offsets, bytes: self.limit(base).saturating_sub(ahead.position) };
             let found =
                 ahead.cut(Wanted { from: out.next, bytes_max, at_least_one, ..wanted }, &segment);
             match found.end {
@@ -133,12 +133,7 @@ impl Inner {
         if is_enough && bytes >= READ_BYTES_MIN && out.bytes > 0 {
             self.read_pieces(&mut ahead, base, bytes, Need::Later);
         }
-        self.has_served(
-            segment,
-            &(position..ahead.position),
-            is_enough.then_some(out.next),
-            served,
-        );
+        self.has_served(base, &(position..ahead.position), is_enough.then_some(out.next), served);
         (is_enough || out.bytes > 0).then_some(out)
     }
 
@@ -164,20 +159,20 @@ impl Inner {
     /// Notes that a reader has got the bytes at `positions`, and `served` bytes in a row. It may continue at the offset `next`.
     pub(crate) fn has_served(
         &self,
-        segment: Range<Offset>,
+        base: Offset,
         positions: &Range<u64>,
         next: Option<Offset>,
         served: usize,
     ) {
-        self.shard.reads.borrow_mut().passed(self.id, segment.start, positions);
-        let Some(next) = next.filter(|_| positions.end < self.limit(segment.start)) else { return };
+        self.shard.reads.borrow_mut().passed(self.id, base, positions);
+        let Some(next) = next.filter(|_| positions.end < self.limit(base)) else { return };
         let mut cursors = self.shard.cursors.borrow_mut();
         let used = now();
         while cursors.remove_oldest_if(|oldest| oldest.used.after(UNUSED_MAX) < used) {}
         let readers = 1 + cursors.remove((self.id, next)).map_or(0, |others| others.readers);
         cursors.put(
             (self.id, next),
-            Cursor { segment, position: positions.end, served, readers, used },
+            Cursor { base, position: positions.end, served, readers, used },
             1,
         );
         while cursors.excess().is_some() {}

@@ -1,13 +1,15 @@
 //! Tracks the damaged segments of an open log, and schedules their repairs (`repair.rs`).
 //!
 //! A read, an upload or a compaction that fails on a segment calls [`Inner::read_failed`]. The offset is then read again from time to
-//! time. The damage counts until that read or a repair succeeds, or until the log no longer has the offset. A restart forgets it.
+//! time. The damage counts until that read or a repair succeeds, or until the log no longer has the offset. A restart forgets it,
+//! unless a whole segment is lost (`shortened.rs`).
 //!
 //! No checksum covers a batch's leader epoch, or the checkpoint of the epochs. A batch that contradicts the checkpoint is therefore
-//! only in doubt: it is served, as in Kafka, and a repair compares it with another replica.
+//! only in doubt: consumers get it, as in Kafka, and a repair compares it with another replica.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,6 +24,7 @@ use flowstone_types::{Instant, Offset};
 use crate::error::{Action, ReadError, StorageError};
 use crate::log::{Inner, Log, State};
 use crate::store::Store;
+use crate::transactions;
 
 /// The first pause before damage is read again, and before a repair is tried again. Each doubles up to its limit.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -47,6 +50,40 @@ struct Found {
     /// When the offset is read again. `None` if reads succeed, and only a leader epoch is in doubt.
     check: Option<Attempts>,
     repair: Attempts,
+    /// Why the last repair has failed.
+    why_not: Option<String>,
+    /// Set if only a new copy repairs the damage, and another replica is intact there: when a leader next tries to hand over.
+    hand_over: Option<Attempts>,
+}
+
+impl Found {
+    fn new(offset: Offset, check: Option<Attempts>) -> Self {
+        Self { offset, check, repair: Attempts::from_now(), why_not: None, hand_over: None }
+    }
+}
+
+impl DamagedSegments {
+    /// An offset of the segment at `base` at which reads have failed.
+    pub fn unreadable_in(&self, base: Offset) -> Option<Offset> {
+        self.0.get(&base).filter(|it| it.check.is_some()).map(|it| it.offset)
+    }
+
+    /// The base offsets of the segments after `offset` in which reads have failed.
+    pub fn unreadable_after(&self, offset: Offset) -> impl Iterator<Item = Offset> {
+        self.0.range(offset.plus(1)..).filter(|(_, it)| it.check.is_some()).map(|(base, _)| *base)
+    }
+
+    /// Notes whether the segment at `base` waits for a new copy from intact replicas.
+    pub fn set_awaits_copy(&mut self, base: Offset, awaits: bool) {
+        if let Some(found) = self.0.get_mut(&base) {
+            found.hand_over = awaits.then(|| found.hand_over.unwrap_or_else(Attempts::from_now));
+        }
+    }
+
+    /// Forgets the damage of the segments with these offsets, which were replaced.
+    pub fn forget(&mut self, offsets: &Range<Offset>) {
+        self.0.retain(|base, _| !offsets.contains(base));
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -74,6 +111,8 @@ pub(crate) struct Outcome {
     pub is_whole: bool,
     /// If damage is left: the first offset that cannot be read.
     pub unreadable: Option<Offset>,
+    /// If damage is left: the reason.
+    pub why_not: Option<String>,
 }
 
 impl ReadError {
@@ -101,9 +140,9 @@ impl ReadError {
 }
 
 impl State {
-    /// Whether reads of the active segment fail. A repair needs a sealed segment.
+    /// Whether the active segment is damaged or in doubt. A repair needs a sealed segment.
     pub fn has_active_damage(&self) -> bool {
-        self.damaged.0.get(&self.core.active().base).is_some_and(|it| it.check.is_some())
+        self.damaged.0.contains_key(&self.core.active().base)
     }
 
     fn stores(&self, offset: Offset) -> bool {
@@ -116,7 +155,7 @@ impl State {
     }
 
     /// Whether a segment is sealed, stored and committed. Other replicas serve only committed records.
-    fn may_repair(&self, span: &Span) -> bool {
+    pub fn may_repair(&self, span: &Span) -> bool {
         let is_stored = span.end <= self.writer.base && self.is_stored(span.segment.base);
         is_stored && span.end <= self.committed() && self.core.has_spans(&[*span])
     }
@@ -124,7 +163,8 @@ impl State {
     /// Notes that a repair begins. Returns `false` if the segment may not be repaired now, for
     /// example during a truncation.
     pub fn begin_repair(&mut self, span: &Span) -> bool {
-        let may_begin = self.may_repair(span) && !self.truncations.is_cutting();
+        let is_damaged = self.damaged.0.contains_key(&span.segment.base);
+        let may_begin = is_damaged && self.may_repair(span) && !self.truncations.is_cutting();
         if may_begin {
             self.cleaning.rely_on_all();
         }
@@ -140,6 +180,33 @@ impl Log {
         let left = all.filter(|(_, found)| found.check.is_some() && state.stores(found.offset));
         left.map(|(base, found)| Damage { path: self.0.log_path(*base), offset: found.offset })
             .collect()
+    }
+
+    /// Why the last repair of the oldest damage has failed.
+    pub fn why_unrepaired(&self) -> Option<String> {
+        self.0.state.borrow().damaged.0.values().find(|it| it.check.is_some())?.why_not.clone()
+    }
+
+    /// Whether the log must copy its records again, and another replica has those that are damaged here.
+    pub fn awaits_copy(&self) -> bool {
+        self.0.state.borrow().damaged.0.values().any(|it| it.hand_over.is_some())
+    }
+
+    /// Whether a leader with this log should try to hand over now, because it awaits a copy. Each `true` delays the next one longer,
+    /// because the successor may be damaged too.
+    pub fn take_hand_over(&self) -> bool {
+        let damaged = &mut self.0.state.borrow_mut().damaged.0;
+        let first = damaged.values_mut().find_map(|it| it.hand_over.as_mut());
+        let due = first.filter(|it| it.next_at <= now());
+        due.map(|it| it.put_off(CHECK_PAUSE_MAX)).is_some()
+    }
+
+    /// Whether the leader epoch of a batch among these offsets is in doubt, and no repair has compared it with other replicas yet.
+    #[inline]
+    pub fn awaits_comparison(&self, offsets: &Range<Offset>) -> bool {
+        let is_new = |it: &Found| it.check.is_none() && it.repair.pause == PAUSE_MIN;
+        let damaged = &self.0.state.borrow().damaged.0;
+        !damaged.is_empty() && damaged.values().any(|it| is_new(it) && offsets.contains(&it.offset))
     }
 }
 
@@ -194,7 +261,7 @@ impl Inner {
         if state.damaged.0.get(&base).is_some_and(|it| it.check.is_some() || check.is_none()) {
             return;
         }
-        state.damaged.0.insert(base, Found { offset, check, repair: Attempts::from_now() });
+        state.damaged.0.insert(base, Found::new(offset, check));
         drop(state);
         self.follow_damage();
         self.ask_for_repair();
@@ -222,7 +289,7 @@ impl Inner {
     }
 
     /// Forgets the damage of the segment at `base`, or sets the time of the next attempt.
-    pub fn repair_ended(&self, base: Offset, outcome: &Outcome) {
+    pub fn repair_ended(&self, base: Offset, outcome: Outcome) {
         let mut state = self.state.borrow_mut();
         if outcome.is_whole && outcome.has_mended {
             state.damaged.0.remove(&base);
@@ -230,12 +297,13 @@ impl Inner {
         } else if let Some(offset) = outcome.unreadable {
             // Keep the offset that the repair has found unreadable. The one that was found first
             // may be readable by now.
-            let check = Some(Attempts::from_now());
-            let known = state.damaged.0.get(&base);
-            let mut repair = known.map_or_else(Attempts::from_now, |it| it.repair);
-            repair.put_off(REPAIR_PAUSE_MAX);
-            state.damaged.0.insert(base, Found { offset, check, repair });
-        } else if let Some(Found { check, repair, .. }) = state.damaged.0.get_mut(&base) {
+            let found = state.damaged.0.entry(base).or_insert_with(|| Found::new(offset, None));
+            found.offset = offset;
+            found.check = Some(Attempts::from_now());
+            found.repair.put_off(REPAIR_PAUSE_MAX);
+            found.why_not = outcome.why_not;
+        } else if let Some(Found { check, repair, why_not, .. }) = state.damaged.0.get_mut(&base) {
+            *why_not = outcome.why_not;
             repair.put_off(REPAIR_PAUSE_MAX);
             // A doubtful leader epoch stays on the list without further repairs. Otherwise each
             // read would start another repair.
@@ -247,12 +315,27 @@ impl Inner {
         self.follow_damage();
     }
 
-    async fn read_again(self: Rc<Self>, base: Offset, offset: Offset) {
+    /// Whether the batch at `offset` and the transaction index of its segment can be read from disk, or are deleted.
+    pub async fn can_read(self: &Rc<Self>, offset: Offset) -> bool {
         let _reading = self.tasks.begin(Activity::Read).await;
-        let below = self.state.borrow().ends.written();
+        let (below, segment, has_aborted) = {
+            let state = self.state.borrow();
+            if !state.stores(offset) {
+                return true;
+            }
+            let segment = state.core.locate(offset);
+            let first = state.core.with_aborted(offset).next();
+            let has_aborted = first.is_some_and(|it| it.base == segment.base);
+            (state.ends.written(), segment, has_aborted && state.is_stored(segment.base))
+        };
         let wanted = Wanted { from: offset, below, bytes_max: 1, at_least_one: true };
-        let is_stored = self.state.borrow().stores(offset);
-        let is_intact = !is_stored || self.read_disk(wanted).await.is_ok();
+        let path = self.path();
+        self.read_disk(wanted).await.is_ok()
+            && (!has_aborted || transactions::load(&path, segment.base, segment.next).await.is_ok())
+    }
+
+    async fn read_again(self: Rc<Self>, base: Offset, offset: Offset) {
+        let is_intact = self.can_read(offset).await;
         let damaged = &mut self.state.borrow_mut().damaged.0;
         let Some(found) = damaged.get_mut(&base).filter(|it| it.offset == offset) else { return };
         if is_intact {

@@ -37,7 +37,7 @@ pub(crate) async fn complete(
         if !is_suspect || segment.largest.is_some() {
             continue;
         }
-        match look(path, segment, epochs).await {
+        match look(path, segment, next, epochs).await {
             Ok(changed) => is_changed |= changed,
             // Whoever reads it is told.
             Err(error) => {
@@ -55,14 +55,24 @@ pub(crate) async fn complete(
 }
 
 /// Whether the segment's last batch is of another epoch than the checkpoint says. All of its epochs are added then.
-async fn look(path: &Path, segment: &Segment, epochs: &mut Epochs) -> Result<bool, StorageError> {
+async fn look(
+    path: &Path,
+    segment: &Segment,
+    next: Offset,
+    epochs: &mut Epochs,
+) -> Result<bool, StorageError> {
     let index = path.join(names::segment_file(segment.base, FileKind::OffsetIndex));
     let index = fs::read(&index).await.map_err(StorageError::io(Action::Read, &index))?;
     let index = OffsetIndex::decode(segment.base, &index, segment.bytes);
     let near_end = index.map_or(0, |index| u64::from(index.last_position()));
     let mut last = None;
+    let mut before = None;
     let file = (segment.base, segment.bytes);
-    each_header(path, file, near_end, |header| last = Some(header)).await?;
+    each_header(path, file, near_end, |header| before = last.replace(header)).await?;
+    let is_missing =
+        |it: &BatchHeader| (epochs.of(it.base_offset)..epochs.of(next)).contains(&it.leader_epoch);
+    let last =
+        last.filter(|last| is_missing(last) || epochs.is_outweighed_by(before.as_ref(), last));
     correct(path, file, last, epochs).await
 }
 

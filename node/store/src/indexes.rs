@@ -4,7 +4,9 @@ use std::cell::OnceCell;
 use std::ops::Range;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use flowstone_log::names::segment_file;
+use flowstone_log::windows::headers;
 use flowstone_log::{
     Active, Activity, CorruptIndex, End, FileKind, Located, OffsetIndex, Scanner, TimeIndex,
     TransactionIndex,
@@ -167,21 +169,64 @@ impl Inner {
         let file = self.shard.file(self, base, false).await?;
         let mut scan =
             SegmentScan::open(file, self.log_path(base), Scanner::new(base, 0, base, bytes, true));
-        while let Some((header, _)) = scan.next().await? {
+        let next = self.state.borrow().core.locate(base).next;
+        let mut end = base;
+        while let Some((header, _)) = scan.next().await?
+            && next.is_none_or(|next| header.last_offset() < next)
+        {
             segment.push(&header, interval);
+            end = header.last_offset().plus(1);
         }
         if let End::OldFormat(version) = scan.ended().0 {
             return Err(self.old_format(base, version));
         }
         // Its file may be longer than its batches, if it was not stored when it ended.
-        let next = self.state.borrow().core.locate(base).next;
-        let is_whole = segment.bytes == bytes
-            || (scan.ended().0 == End::Clean && next == Some(scan.next_offset()));
+        let is_whole =
+            segment.bytes == bytes || (scan.ended().0 == End::Clean && next == Some(end));
         if is_whole {
-            return Ok((segment, scan.next_offset()..next.unwrap_or(base)));
+            return Ok((segment, end..next.unwrap_or(base)));
         }
-        let error = self.corrupt(base, segment.bytes, scan.next_offset());
-        self.read_failed(scan.next_offset(), &error);
+        let error = self.corrupt(base, segment.bytes, end);
+        self.read_failed(end, &error);
+        Err(error)
+    }
+
+    /// Fails if batches that were read from the offset `from` on leave a gap where their segment's indexes have a batch. No checksum
+    /// covers a base offset or an index. So without another replica to decide, the batches are served, as in Kafka.
+    pub async fn check_gaps(
+        self: &Rc<Self>,
+        from: Offset,
+        parts: &[Bytes],
+    ) -> Result<(), ReadError> {
+        let mut gaps = Vec::new();
+        let mut next = from;
+        for (_, header) in headers(parts) {
+            gaps.extend((header.base_offset > next).then_some(next..header.base_offset));
+            next = header.last_offset().plus(1);
+        }
+        let Some(first) = gaps.first().filter(|_| self.watcher.may_be_repaired()) else {
+            return Ok(());
+        };
+        let named = |index: &OffsetIndex, times: &TimeIndex| {
+            gaps.iter()
+                .find(|gap| index.names_any(gap) || times.names_any(gap))
+                .map(|gap| gap.start)
+        };
+        let (Located { base, bytes, .. }, in_memory) = {
+            let state = self.state.borrow();
+            let located = state.core.locate(first.end);
+            let active = Some(state.core.active()).filter(|it| it.base == located.base);
+            let sealed = state.sealing.get(&located.base).map(|it| named(&it.index, &it.times));
+            (located, sealed.or_else(|| active.map(|it| named(&it.index, &it.times))))
+        };
+        let contradicted = match in_memory {
+            Some(contradicted) => contradicted,
+            // Whoever needs the indexes learns why they cannot be loaded.
+            None => self.indexes(base, bytes).await.ok().and_then(|it| named(&it.index, &it.times)),
+        };
+        let Some(offset) = contradicted.map(|offset| offset.max(base)) else { return Ok(()) };
+        let error = self.corrupt(base, 0, offset);
+        self.read_failed(offset, &error);
         Err(error)
     }
 

@@ -265,22 +265,27 @@ impl Loader<'_> {
             let planned = plan.segments[at];
             let is_last = at + 1 == plan.segments.len();
             if scan_from.is_none_or(|from| planned.base < from) && !is_last {
-                self.sealed.push(Segment {
-                    base: planned.base,
-                    bytes: planned.file_bytes,
-                    largest: None,
-                    modified: planned.modified,
-                    created: planned.modified,
-                    has_aborted: planned.has_aborted,
-                });
+                self.sealed.push(unread(&planned));
                 continue;
             }
             // From the first segment to be scanned on, all are: producer state needs their batches.
-            let (segment, next, ended) = if scan_from.is_none() {
-                self.reopen(&mut plan.segments[at]).await?
+            let next_base = plan.segments.get(at + 1).map(|next| next.base);
+            let scanned = if scan_from.is_none() {
+                Some(self.reopen(&mut plan.segments[at]).await?)
             } else {
-                let next = plan.segments.get(at + 1).map(|next| next.base);
-                self.scan(&mut plan.segments[at], next).await?
+                self.scan(&mut plan.segments[at], next_base).await?
+            };
+            // A gap before the next segment may have held markers. The snapshot behind the gap knows them.
+            let ends_early =
+                |base| scanned.as_ref().is_none_or(|it| it.2 == End::Clean && it.1 < base);
+            if let Some(base) = next_base.filter(|base| ends_early(*base))
+                && plan.snapshots.contains(&base)
+            {
+                self.producers_at(plan, base).await?;
+            }
+            let Some((segment, next, ended)) = scanned else {
+                self.sealed.push(unread(&planned));
+                continue;
             };
             end = next;
             if ended != End::Clean {
@@ -313,16 +318,18 @@ impl Loader<'_> {
     }
 
     /// Reads a segment from front to back, checks all of it and takes its epochs and producers. Its file
-    /// ends with its last good batch then.
+    /// ends with its last good batch then. `None` for a sealed segment whose indexes show that it has lost its end: its files stay as
+    /// they are, for a repair.
     async fn scan(
         &mut self,
         planned: &mut recovery::PlannedSegment,
         next_base: Option<Offset>,
-    ) -> Result<(Active, Offset, End), StorageError> {
+    ) -> Result<Option<(Active, Offset, End)>, StorageError> {
         let base = planned.base;
         let is_last = next_base.is_none();
         let (file, path) = self.open(base).await?;
-        let scanner = Scanner::new(base, 0, base, planned.file_bytes, true);
+        let scanner = Scanner::new(base, 0, base, planned.file_bytes, true)
+            .with_batch_end(self.flushed_end().filter(|_| is_last));
         let mut newest_bytes = 0;
         let mut scan = SegmentScan::open(file.clone(), path.clone(), scanner);
         let mut segment = Active::new(base, planned.modified);
@@ -341,10 +348,21 @@ impl Loader<'_> {
         }
         self.must_be_whole(planned, next_base, &scan, &path)?;
         let gap = scan.next_offset()..next_base.unwrap_or(base);
-        let is_shortened = self.may_cut
-            && scan.ended().0 == End::Clean
-            && !gap.is_empty()
-            && indexed_end(self.found.path, base).await?.shows_loss(segment.bytes, &gap);
+        let has_gap = scan.ended().0 == End::Clean && !gap.is_empty();
+        let is_shortened =
+            has_gap && indexed_end(self.found.path, base).await?.shows_loss(segment.bytes, &gap);
+        if is_shortened && !self.may_cut {
+            return Ok(None);
+        }
+        if has_gap
+            && !is_shortened
+            && planned.has_aborted
+            && let Ok(stored) = transactions::load(self.found.path, base, next_base).await
+        {
+            // The markers in the gap are lost, but earlier segments may have records that they abort.
+            let lost = stored.entries().iter().filter(|it| gap.contains(&it.last));
+            lost.for_each(|aborted| segment.aborted.push(*aborted));
+        }
         self.note_undecided(&segment.aborted);
         if planned.has_aborted && segment.aborted.is_empty() {
             // Nobody will write another in its place.
@@ -378,7 +396,12 @@ impl Loader<'_> {
             planned.file_bytes = segment.bytes;
         }
         file.datasync().await.map_err(StorageError::io(Action::Flush, &path))?;
-        Ok((segment, gap.start, if is_shortened { End::Torn } else { scan.ended().0 }))
+        Ok(Some((segment, gap.start, if is_shortened { End::Torn } else { scan.ended().0 })))
+    }
+
+    /// The recovery point, if a batch has ended there. While a log is emptied, its recovery point is its log start offset.
+    fn flushed_end(&self) -> Option<Offset> {
+        self.found.recovery_point.filter(|end| *end > self.found.start)
     }
 
     /// Whether what a scan found in a segment is all that is known to have been there: if not, the segment is
@@ -440,12 +463,14 @@ impl Loader<'_> {
         };
         let mut from = segment.bytes;
         loop {
-            let scanner = Scanner::new(base, from, base, planned.file_bytes, true);
+            let scanner = Scanner::new(base, from, base, planned.file_bytes, true)
+                .with_batch_end(self.flushed_end());
             let mut scan = SegmentScan::open(file.clone(), path.clone(), scanner);
             let mut last = None;
+            let mut before_last = None;
             while let Some((header, _)) = scan.next().await? {
                 segment.push(&header, interval);
-                last = Some(header);
+                before_last = last.replace(header);
             }
             let (ended, good) = scan.ended();
             if from > 0 && good == from {
@@ -463,6 +488,7 @@ impl Loader<'_> {
             }
             // The checkpoint has no checksum, and an epoch that is too high would fence the leader.
             let last = last.filter(|last| last.base_offset >= self.found.start);
+            let last = last.filter(|last| self.epochs.is_outweighed_by(before_last.as_ref(), last));
             epochs::correct(self.found.path, (base, segment.bytes), last, &mut self.epochs).await?;
             segment.aborted = aborted;
             return Ok((segment, scan.next_offset(), ended));
@@ -623,6 +649,18 @@ impl Loader<'_> {
             cleaned: Checkpoint::default(),
             tombstones: cleaning::Tombstones::default(),
         })
+    }
+}
+
+/// A sealed segment that keeps its stored indexes.
+const fn unread(planned: &recovery::PlannedSegment) -> Segment {
+    Segment {
+        base: planned.base,
+        bytes: planned.file_bytes,
+        largest: None,
+        modified: planned.modified,
+        created: planned.modified,
+        has_aborted: planned.has_aborted,
     }
 }
 

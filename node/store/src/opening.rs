@@ -194,6 +194,7 @@ impl Store {
         shard.logs.borrow_mut().insert(log.0.id, log.clone());
         log.0.begin_housekeeping();
         crate::moving::resume_move(&log.0);
+        Box::pin(log.0.find_lost_segments()).await;
         Ok(log)
     }
 

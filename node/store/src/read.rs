@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use flowstone_batch::BatchHeader;
 use flowstone_log::scheduling::Class;
-use flowstone_log::{Activity, Cut, CutEnd, Located, Wanted, cut, old_format};
+use flowstone_log::windows::headers;
+use flowstone_log::{Activity, Cut, CutEnd, Located, OffsetIndex, OnDisk, Wanted, cut, old_format};
 use flowstone_runtime::{Boxed, Buffer, PAGE_BYTES, now};
 use flowstone_types::{Instant, Offset};
 
@@ -110,6 +111,8 @@ struct SegmentPosition {
     /// Bytes of the segment that are written.
     limit: u64,
     next: Option<Offset>,
+    /// The offsets that the batches from `position` to `limit` may have.
+    offsets: Range<Offset>,
     position: u64,
     /// Whether `position` comes from an index file, which may be damaged.
     is_indexed: bool,
@@ -119,9 +122,8 @@ struct SegmentPosition {
 }
 
 impl SegmentPosition {
-    /// The offsets that the segment may hold.
-    fn segment(&self) -> Range<Offset> {
-        self.base..self.next.unwrap_or(Offset(i64::MAX))
+    fn rest(&self) -> OnDisk {
+        OnDisk { offsets: self.offsets.clone(), bytes: self.limit - self.position }
     }
 }
 
@@ -360,6 +362,12 @@ impl Inner {
     /// Reads batches from disk. `None` if the disk has no batch between `wanted.from` and
     /// `wanted.below`.
     pub async fn read_disk(self: &Rc<Self>, wanted: Wanted) -> Result<Option<ReadOut>, ReadError> {
+        let Some(out) = self.read_batches(wanted).await? else { return Ok(None) };
+        self.check_gaps(wanted.from, &out.parts).await?;
+        Ok(Some(out))
+    }
+
+    async fn read_batches(self: &Rc<Self>, wanted: Wanted) -> Result<Option<ReadOut>, ReadError> {
         if let Some(out) = self.read_ahead(wanted).await {
             return Ok(Some(out));
         }
@@ -396,10 +404,10 @@ impl Inner {
                 // This batch's base offset may be damaged, and the read would then skip it. Only
                 // the previous batch can show that, so start at the previous index entry.
                 place.position = earlier;
-                place.is_indexed = earlier > 0;
+                place.is_indexed &= earlier > 0;
                 continue;
             }
-            let found = cut(&window, wanted, Some(&place.segment()));
+            let found = cut(&window, wanted, Some(&place.rest()));
             let at = place.position + found.range.end as u64;
             // A batch's length must end within the segment. Otherwise it is damaged, and the caller
             // would wait for that much memory.
@@ -407,7 +415,7 @@ impl Inner {
             if !found.range.is_empty() || found.end == CutEnd::Enough && is_within(found.left_out) {
                 let mut out = ReadOut::nothing(wanted.from);
                 out.push(&found, read.memory, |range| window.slice(range));
-                self.has_served(place.segment(), &(place.position..at), Some(out.next), out.bytes);
+                self.has_served(place.base, &(place.position..at), Some(out.next), out.bytes);
                 return Ok(Some(out));
             }
             let is_file_short = place.position + (window.len() as u64) < end.min(place.limit);
@@ -415,6 +423,9 @@ impl Inner {
                 CutEnd::Window(bytes)
                     if at == place.limit || is_within(bytes) && !is_file_short =>
                 {
+                    if let Some((_, passed)) = headers(&[&window[..found.range.end]]).last() {
+                        place.offsets.start = passed.last_offset().plus(1);
+                    }
                     place.position = at;
                     place.is_indexed = false;
                     read_bytes = read_bytes.max(bytes + PAGE_BYTES);
@@ -448,8 +459,16 @@ impl Inner {
         if located.base == base { located.bytes } else { 0 }
     }
 
+    /// The offset behind the written batches of the segment at `base`.
+    pub fn written_end(&self, base: Offset) -> Offset {
+        let state = self.state.borrow();
+        let written = state.ends.written();
+        state.core.locate(base).next.map_or(written, |next| next.min(written))
+    }
+
     /// Where on disk to start looking for `offset`.
     async fn place(self: &Rc<Self>, offset: Offset) -> Result<SegmentPosition, ReadError> {
+        let floors = |index: &OffsetIndex| [offset, offset.plus(-1)].map(|it| index.floor(it));
         let (Located { base, bytes, next }, known) = {
             let state = self.state.borrow();
             let mut located = state.core.locate(offset);
@@ -461,23 +480,22 @@ impl Inner {
                 located.bytes = state.writer.position;
             }
             let known = if offset <= located.base {
-                Some(0)
+                Some([0; 2])
             } else if located.base == state.core.active().base {
-                Some(state.core.active().index.floor(offset))
+                Some(floors(&state.core.active().index))
             } else {
-                state.sealing.get(&located.base).map(|sealed| sealed.index.floor(offset))
+                state.sealing.get(&located.base).map(|sealed| floors(&sealed.index))
             };
             (located, known)
         };
-        let [position, before] = if let Some(position) = known {
-            [position; 2]
-        } else {
-            let indexes = self.indexes(base, bytes).await?;
-            [offset, offset.plus(-1)].map(|offset| indexes.index.floor(offset))
+        let offsets = base..self.written_end(base);
+        let [position, before] = match known {
+            Some(known) => known,
+            None => floors(&self.indexes(base, bytes).await?.index),
         };
         let is_indexed = known.is_none() && position > 0;
         let (position, earlier) = (position.into(), (before < position).then_some(before.into()));
-        Ok(SegmentPosition { base, limit: bytes, next, position, is_indexed, earlier })
+        Ok(SegmentPosition { base, limit: bytes, next, offsets, position, is_indexed, earlier })
     }
 
     /// Reads the bytes of the segment at `base` at `positions`; fewer if its file ends before.

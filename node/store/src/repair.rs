@@ -1,29 +1,29 @@
 //! Repairs a damaged segment with batches of other replicas: performs what `flowstone_log::repair` decides.
 //!
-//! The segment is read from front to back. A *hole* is a range of damaged bytes. If another replica
-//! has the same batches, the hole is overwritten in place, which needs no free space, and does not
-//! depend on other holes. If that replica is compacted differently, a new segment is written
-//! (`cleaning/substitute.rs`). A *lost end* needs a new segment too. It is the rest of a file that
-//! is shortened or missing, or everything from a hole that is too large for the memory.
+//! The segment is read from front to back. A *hole* is a range of damaged bytes. If another replica has the same batches, the hole is
+//! overwritten in place, which needs no free space, and does not depend on other holes. In all other cases, the replica copies its
+//! records again, into new segments beside the old ones.
 //!
 //! | file | its job |
 //! |---|---|
-//! | `search.rs` | reads the segment, and finds its holes and its lost end |
-//! | `sources.rs` | fetches the batches for one hole from other replicas |
-//! | `holes.rs` | decides what happens to each hole, and overwrites it in place if possible |
-//! | `rewrite.rs` | gives a new segment the batches that do not fit in place |
+//! | `search.rs` | reads the segment, and finds its holes |
+//! | `sources.rs` | fetches batches from other replicas, or from this one |
+//! | `holes.rs` | overwrites holes in place |
+//! | `copy.rs` | writes the new segments |
+//! | `swap.rs` | puts them in the place of the old ones |
 //!
 //! Invariants:
 //! - A restore changes no intact byte. So a crash leaves each sector as it was, or mended.
+//! - A crash during a copy leaves all old segments, or all new ones.
 //! - A repair gives up for a truncation, a move or a shutdown, also while it waits for another replica.
 
+mod copy;
 mod holes;
-mod rewrite;
 mod search;
 mod sources;
+mod swap;
 
 use std::future::poll_fn;
-use std::ops::Range;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
@@ -31,29 +31,36 @@ use std::time::Duration;
 
 use flowstone_log::Activity;
 use flowstone_log::compaction::Span;
-use flowstone_log::repair::{Hole, Unfit};
-use flowstone_runtime::{deadline, now, spawn, wall_clock};
-use flowstone_types::{NodeId, Offset};
+use flowstone_log::repair::Unfit;
+use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
+use flowstone_types::Offset;
 use thiserror::Error;
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::cleaning::Stop;
 use crate::damage::Outcome;
 use crate::error::{ReadError, StorageError};
-use crate::log::{Inner, Log};
-use crate::shortened::indexed_end;
-use rewrite::Substitutes;
+use crate::log::{Inner, Log, State};
 
 pub use sources::Sources;
 
 /// How long a repair waits for a compaction of its log to give up. The repairs of other logs wait meanwhile.
 const BEGIN_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a copy waits for replication, and how often it looks.
+const REPLICATION_PATIENCE: Duration = Duration::from_secs(10);
+const REPLICATION_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why damage could not be repaired.
 #[derive(Debug, Error)]
 enum Unrepaired {
-    #[error("no in-sync replica has batches that can stand in ({0})")]
-    NoCopy(String),
+    #[error("no other replica has the records intact ({0})")]
+    NoIntactReplica(String),
+    #[error("the intact parts of the replicas are compacted differently ({0})")]
+    MayRevive(String),
+    #[error("a new copy needs at least {needed} free bytes in the log directory, which has {free}")]
+    NoRoom { needed: u64, free: u64 },
+    #[error("a new copy must wait until this replica has caught up, and its records are committed")]
+    Behind,
     #[error(transparent)]
     Unfit(#[from] Unfit),
     #[error(transparent)]
@@ -68,8 +75,7 @@ impl From<StorageError> for Unrepaired {
 
 impl Log {
     /// Tries to repair the segments for which [`crate::Watcher::repair_due`] was called.
-    /// `bytes_max` limits the memory of each of these: the damaged bytes, the fetched batches that
-    /// replace them, and the batches that wait for a new segment.
+    /// `bytes_max` limits the memory for damaged bytes. Larger damage is not overwritten in place.
     pub async fn repair(&self, sources: &impl Sources, bytes_max: usize) {
         let log = &self.0;
         if log.state.borrow().has_active_damage() && !sources.brokers().is_empty() {
@@ -96,10 +102,11 @@ impl Log {
                 // The files have changed during the repair, so the error does not indicate damage.
                 Err(_) if repair.check().is_err() => continue,
                 Err(why) => {
+                    repair.outcome.why_not = Some(why.to_string());
                     warn!(path = %log.log_path(span.segment.base).display(), "the damaged segment is not repaired yet, and this is tried again: {why}. See \"Damaged files\" in docs/repair.md");
                 }
             }
-            log.repair_ended(span.segment.base, &repair.outcome);
+            log.repair_ended(span.segment.base, repair.outcome);
         }
     }
 }
@@ -114,35 +121,51 @@ struct Repair<'a, S> {
 }
 
 impl<S: Sources> Repair<'_, S> {
-    /// Repairs as many holes as possible. Returns the reason for the first hole that stays.
+    /// Restores as many holes as possible. Copies the records again if that leaves damage which other replicas can repair.
     async fn run(&mut self) -> Result<(), Unrepaired> {
         let log = self.log;
         let base = self.span.segment.base;
-        let mut substitutes = Substitutes::default();
-        let indexed = indexed_end(&log.path(), base).await?;
-        let lost_end = match log.shard.file(log, base, false).await {
-            Ok(file) => self.mend_holes(&file, indexed, &mut substitutes).await?,
-            Err(error) if ReadError::from(error.clone()).is_missing_file() => {
-                Some(Hole::lost_end(0, base..self.span.end, indexed))
-            }
+        let mut inexact = match log.shard.file(log, base, false).await {
+            Ok(file) => self.mend_holes(&file).await?,
+            Err(error) if ReadError::from(error.clone()).is_missing_file() => Some(base),
             Err(error) => return Err(error.into()),
         };
-        self.rewrite(substitutes, lost_end, indexed).await
+        let reported = log.state.borrow().damaged.unreadable_in(base);
+        if let (None, Some(offset)) = (inexact, reported) {
+            // The batches look intact, but an index may contradict them, or be damaged itself.
+            inexact = (!self.unless_outdated(log.can_read(offset)).await?).then_some(offset);
+        }
+        let Some(offset) = inexact else { return Ok(()) };
+        self.note_unreadable(offset);
+        let copied = self.copy_again(offset).await;
+        if matches!(copied, Err(Unrepaired::NoIntactReplica(_))) {
+            log.state.borrow_mut().damaged.set_awaits_copy(base, false);
+        }
+        copied
     }
 
-    fn note_unreadable(&mut self, offsets: &Range<Offset>) {
-        let from = offsets.start.max(self.log.state.borrow().core.local_start());
-        if from < offsets.end {
-            self.outcome.unreadable.get_or_insert(from);
+    fn note_unreadable(&mut self, offset: Offset) {
+        let offset = offset.max(self.log.state.borrow().core.local_start());
+        if offset < self.span.end {
+            self.outcome.unreadable.get_or_insert(offset);
         }
     }
 
-    fn count(&mut self, offsets: &Range<Offset>, from: NodeId) {
-        let log = self.log;
-        let path = self.log.log_path(self.span.segment.base);
+    fn count(&mut self) {
         self.outcome.has_mended = true;
-        log.shard.repairs.set(log.shard.repairs.get() + 1);
-        info!(path = %path.display(), first_offset = %offsets.start, last_offset = %offsets.end.plus(-1), broker = from.0, "damaged records were replaced from another replica. Check the disk");
+        self.log.shard.repairs.update(|repairs| repairs + 1);
+    }
+
+    /// Waits until replication has `reached` a state.
+    async fn replicated(&self, reached: impl Fn(&State) -> bool) -> Result<(), Unrepaired> {
+        let until = now().after(REPLICATION_PATIENCE);
+        while !reached(&self.log.state.borrow()) {
+            if now() >= until {
+                return Err(Unrepaired::Behind);
+            }
+            self.unless_outdated(sleep(REPLICATION_PAUSE)).await?;
+        }
+        Ok(())
     }
 
     /// Whether the repair may go on.

@@ -6,7 +6,7 @@
 //! records, so a restart finds the loss again. All code that skips a gap at a segment's end calls
 //! [`Inner::check_end`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
 
@@ -24,6 +24,20 @@ use crate::log::Inner;
 use crate::scan::SegmentScan;
 
 impl Inner {
+    /// Notes the damage of the empty segments that have lost their batches. Nobody may read them for long, especially on a follower.
+    pub async fn find_lost_segments(&self) {
+        let spans =
+            self.state.borrow().core.spans().filter(|it| it.segment.bytes == 0).collect::<Vec<_>>();
+        for span in spans {
+            let base = span.segment.base;
+            let indexed = indexed_end(&self.path(), base).await;
+            let offset = base.max(self.state.borrow().core.local_start());
+            if offset < span.end && indexed.is_ok_and(|it| it.shows_loss(0, &(base..span.end))) {
+                self.read_failed(offset, &self.corrupt(base, 0, offset));
+            }
+        }
+    }
+
     /// Fails if the file of the segment at `base` has lost its last batches. If the partition has
     /// no other replica, the loss is accepted, as in Kafka.
     pub async fn check_end(self: &Rc<Self>, base: Offset) -> Result<(), ReadError> {
@@ -61,32 +75,43 @@ pub(crate) async fn indexed_end(path: &Path, base: Offset) -> Result<IndexedEnd,
     Ok(IndexedEnd::decode(base, &index, &times))
 }
 
-/// Creates an empty `.log` file for each segment of which only the indexes are left, and returns
-/// those files. `start` is the local log start offset.
+/// Creates an empty `.log` file for each segment of which only indexes are left, and returns those files. `start` is the local log
+/// start offset. A transaction index alone shows no loss, but consumers need it to skip aborted records of earlier segments.
 ///
-/// Retention and truncation can leave such indexes too, but only before the first segment or after
-/// the last one. Those indexes are ignored.
+/// Retention, truncation and compaction can leave such indexes too, but only below the log start, after the last segment, or within
+/// another one. Those indexes are ignored.
 pub(crate) async fn create_missing(
     path: &Path,
     files: &[recovery::Found],
     start: Offset,
 ) -> Result<Vec<recovery::Found>, StorageError> {
     let mut logs = BTreeMap::new();
-    let mut indexed = Vec::new();
+    let mut indexed = BTreeSet::new();
+    let mut with_aborted = BTreeSet::new();
     let mut created = Vec::new();
     for file in files {
         match classify(&file.name) {
             Named::Segment(base, FileKind::Log) => logs.extend([(base, file.bytes)]),
-            Named::Segment(base, FileKind::OffsetIndex) => indexed.push(base),
+            Named::Segment(base, FileKind::OffsetIndex | FileKind::TimeIndex) => {
+                indexed.insert(base);
+            }
+            Named::Segment(base, FileKind::TransactionIndex) => with_aborted.extend([base]),
             Named::Segment(..) | Named::Leftover | Named::Swap | Named::Other => {}
         }
     }
-    for base in indexed.into_iter().filter(|base| !logs.contains_key(base)) {
-        if let Some((before, bytes)) = logs.range(..base).next_back()
-            && let Some((next, _)) = logs.range(base..).next()
-            && indexed_end(path, base).await?.shows_loss(0, &(base.max(start)..*next))
-            && end_of(path, *before, *bytes).await? <= base
-        {
+    for base in indexed.union(&with_aborted).copied().filter(|base| !logs.contains_key(base)) {
+        let Some((next, _)) = logs.range(base..).next() else { continue };
+        let before = logs.range(..base).next_back();
+        // Several segments in a row may be missing.
+        let end = indexed.range(base.plus(1)..).next().map_or(*next, |it| *it.min(next));
+        let is_needed = end > start
+            && (indexed_end(path, base).await?.shows_loss(0, &(base..end))
+                || before.is_some() && with_aborted.contains(&base));
+        let is_missing = match before {
+            Some((before, bytes)) if is_needed => end_of(path, *before, *bytes).await? <= base,
+            _ => is_needed,
+        };
+        if is_missing {
             let name = segment_file(base, FileKind::Log);
             warn!(path = %path.join(&name).display(), "this segment is missing, and an empty file takes its place until it is repaired");
             write_file(path, &name, "").await?;

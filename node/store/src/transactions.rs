@@ -12,6 +12,7 @@ use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
 use crate::error::{Action, AppendError, ReadError, StorageError};
 use crate::log::Log;
+use crate::truncation::producers_at;
 
 impl Log {
     /// Begins to verify a transactional write. `None` if its transaction is open here already.
@@ -91,6 +92,9 @@ impl Log {
         self.must_have(range.start)?;
         let mut found = Vec::new();
         let log = &self.0;
+        if let Some(base) = self.first_lost_index(range.start) {
+            Box::pin(self.must_be_decided_before(base, range.end)).await?;
+        }
         let stored: Vec<Located> = {
             let state = log.state.borrow();
             let with_aborted = state.core.with_aborted(range.start);
@@ -112,6 +116,28 @@ impl Log {
         Ok(found)
     }
 
+    /// The first segment after `offset` that is damaged and empty, and has no transaction index. That index may be lost too.
+    fn first_lost_index(&self, offset: Offset) -> Option<Offset> {
+        let state = self.0.state.borrow();
+        let lacks_index =
+            |base| state.core.with_aborted(base).next().is_none_or(|it| it.base != base);
+        let mut damaged = state.damaged.unreadable_after(offset);
+        damaged.find(|base| state.core.locate(*base).bytes == 0 && lacks_index(*base))
+    }
+
+    /// Fails if a transaction that began below `end` may have its marker in the damaged segment at `base`.
+    async fn must_be_decided_before(&self, base: Offset, end: Offset) -> Result<(), ReadError> {
+        let first_open = producers_at(&self.0, base).await?.first_open();
+        if first_open.is_some_and(|first| first < end) {
+            return Err(ReadError::Corrupt {
+                path: self.0.log_path(base),
+                position: 0,
+                offset: base,
+            });
+        }
+        Ok(())
+    }
+
     /// [`TransactionIndex::collect`] for a stored segment. Its index is kept with the segment's other indexes.
     async fn collect_stored(
         &self,
@@ -122,7 +148,8 @@ impl Log {
         let log = &self.0;
         let indexes = log.indexes(base, bytes).await;
         self.must_have(range.start)?;
-        let indexes = indexes?;
+        let failed = |error: &ReadError| log.read_failed(base.max(range.start), error);
+        let indexes = indexes.inspect_err(failed)?;
         if let Some(aborted) = indexes.aborted.get() {
             return Ok(aborted.collect(range, found));
         }
@@ -131,9 +158,10 @@ impl Log {
         let loaded = loaded.inspect_err(|error| {
             if matches!(error, StorageError::Damaged { .. }) {
                 log.damage.tell(|left_out| {
-                    tracing::error!(%error, left_out, "transaction index is damaged: read_committed consumers get errors here. A restart rebuilds it");
+                    tracing::error!(%error, left_out, "transaction index is damaged: read_committed consumers get errors until a repair or a restart rebuilds it");
                 });
             }
+            failed(&error.clone().into());
         })?;
         let is_complete = indexes.aborted.get_or_init(|| loaded).collect(range, found);
         log.shard.keep_grown_indexes(log.id, base, &indexes);

@@ -1,4 +1,4 @@
-//! Replicas on slow disks leave their ISRs, by moving to Kafka's lost directory.
+//! Replicas on slow disks leave their ISRs, by moving to Kafka's lost directory. So do leaders that must copy a damaged log again.
 //!
 //! The controller decides, because several brokers may ask together. If all disks are slow, nothing moves.
 //!
@@ -11,7 +11,7 @@
 
 use crate::Decision;
 use crate::active::Active;
-use crate::change::{LOST_DIRECTORY, is_online};
+use crate::change::{Change, LOST_DIRECTORY, Mover, is_online};
 use crate::directories::told_directory;
 use crate::error::ApiError;
 use crate::ids::check_epoch;
@@ -38,6 +38,15 @@ pub(crate) struct SlowDisks {
 struct Hold {
     until: Instant,
     length: Duration,
+}
+
+/// What the controller grants a replica.
+#[derive(PartialEq, Eq)]
+enum Relief {
+    /// It leaves the ISR.
+    Leaves,
+    /// The ISR needs it, but one of these members leads instead.
+    HandsOver(Vec<NodeId>),
 }
 
 impl SlowDisks {
@@ -91,8 +100,9 @@ impl Active {
         for replica in &request.may_leave {
             let is_quick = |directory| !self.is_slow(directory);
             let partition = self.image.topics.partition(replica.id());
-            results
-                .push(partition.is_some_and(|it| self.may_leave(request, replica, it, is_quick)));
+            results.push(
+                partition.and_then(|it| self.relief(request, replica, it, is_quick)).is_some(),
+            );
         }
         for replica in &request.leave {
             let id = replica.id();
@@ -101,12 +111,19 @@ impl Active {
                 continue;
             };
             // Reports since the question do not count: a leader whose metadata log hangs could not follow a refusal.
-            let leaves = self.may_leave(request, replica, before, |_| true);
+            let relief = self.relief(request, replica, before, |_| true);
+            let leaves = relief == Some(Relief::Leaves);
             let record = if leaves {
-                if let Some(directory) = told_directory(before, broker) {
+                if let Some(directory) = told_directory(before, broker)
+                    && !replica.is_damaged
+                {
                     self.slow_disks.hold(directory, self.now);
                 }
                 self.assign(broker, LOST_DIRECTORY, id)?
+            } else if let Some(Relief::HandsOver(successors)) = relief {
+                let mut change = Change::new(self, id, before, self.rules(id.topic), Mover::Nobody);
+                change.candidates = Some(successors);
+                change.build()
             } else {
                 (before.leader == broker && before.leader_epoch.0 == replica.leader_epoch).then(
                     || PartitionChangeRecord {
@@ -125,13 +142,13 @@ impl Active {
         Ok(Decision::each(records, results))
     }
 
-    fn may_leave(
+    fn relief(
         &self,
         request: &AssignReplicasToDirsRequest,
         replica: &SlowReplica,
         partition: &Partition,
         is_quick: impl Fn(Uuid) -> bool,
-    ) -> bool {
+    ) -> Option<Relief> {
         let image = &self.image;
         let isr = &partition.isr;
         let broker = NodeId(request.broker_id);
@@ -170,12 +187,20 @@ impl Active {
         } else {
             floor::is_kept(isr.iter().map(rack), healthy, min_isr)
         };
-        replica.leader_epoch == leads_in.0
+        let is_possible = replica.leader_epoch == leads_in.0
             && !may_elect_silent
             && isr.contains(&broker)
             && image.metadata_version().has_directories()
             && !is_lost
-            && isr.iter().all(is_flowstone)
-            && keeps_floor
+            && isr.iter().all(is_flowstone);
+        if !is_possible {
+            return None;
+        }
+        if keeps_floor {
+            return Some(Relief::Leaves);
+        }
+        let successors: Vec<NodeId> = isr.iter().filter(is_healthy).copied().collect();
+        let hands_over = replica.is_damaged && partition.leader == broker && !successors.is_empty();
+        hands_over.then_some(Relief::HandsOver(successors))
     }
 }

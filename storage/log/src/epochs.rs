@@ -76,6 +76,18 @@ impl Epochs {
         known != told && known != LeaderEpoch::NONE && told != LeaderEpoch::NONE
     }
 
+    /// Whether the last batch of a log is believed, if a checkpoint that was stored after it contradicts it. No checksum covers either.
+    /// The batch `before` it decides if it can. Otherwise the lower epoch counts, because one that is too high would fence the leader.
+    pub fn is_outweighed_by(&self, before: Option<&BatchHeader>, last: &BatchHeader) -> bool {
+        let known = self.of(last.base_offset);
+        let told = last.leader_epoch;
+        match before.map(|it| it.leader_epoch) {
+            _ if known == LeaderEpoch::NONE => true,
+            Some(before) if told <= before => told == before,
+            Some(_) | None => told < known,
+        }
+    }
+
     /// Kafka's `endOffsetFor`: the largest epoch not above `epoch`, and where the next one began
     /// (`log_end` for the latest). (-1, -1) where nothing can be said.
     pub fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> (LeaderEpoch, Offset) {

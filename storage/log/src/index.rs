@@ -9,6 +9,7 @@
 
 use crate::point_from_end;
 use alloc::vec::Vec;
+use core::ops::Range;
 use flowstone_types::{Offset, Timestamp};
 
 /// An index file that cannot be the index of its segment: it must be built again.
@@ -102,6 +103,13 @@ impl OffsetIndex {
         let is_before = |at: usize| self.base.0 + i64::from(self.places[at].relative) <= offset.0;
         let after = point_from_end(self.places.len(), is_before);
         after.checked_sub(1).map_or(0, |at| self.places[at].position)
+    }
+
+    /// Whether an entry has one of these offsets.
+    pub fn names_any(&self, offsets: &Range<Offset>) -> bool {
+        let offset = |place: &Place| self.base.plus(i64::from(place.relative));
+        let at = self.places.partition_point(|place| offset(place) < offsets.start);
+        self.places.get(at).is_some_and(|place| offset(place) < offsets.end)
     }
 
     /// Position of the last indexed batch; 0 where none is.
@@ -242,6 +250,12 @@ impl TimeIndex {
     pub fn floor(&self, timestamp: Timestamp) -> Offset {
         let after = self.moments.partition_point(|m| m.timestamp < timestamp.0);
         after.checked_sub(1).map_or(self.base, |at| self.entry(self.moments[at]).offset)
+    }
+
+    /// Whether an entry has one of these offsets.
+    pub fn names_any(&self, offsets: &Range<Offset>) -> bool {
+        let at = self.moments.partition_point(|it| self.entry(*it).offset < offsets.start);
+        self.moments.get(at).is_some_and(|it| self.entry(*it).offset < offsets.end)
     }
 
     fn entry(&self, moment: Moment) -> TimestampOffset {

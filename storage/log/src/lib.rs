@@ -54,7 +54,7 @@ pub use log::{
 };
 pub use offset_table::OffsetTable;
 pub use producers::*;
-pub use scan::{Cut, CutEnd, End, Scanner, Step, Wanted, cut, cut_first, old_format};
+pub use scan::{Cut, CutEnd, End, OnDisk, Scanner, Step, Wanted, cut, cut_first, old_format};
 pub use search::point_from_end;
 pub use segment::{Active, Segment};
 pub use transactions::{AbortedTransaction, CorruptTransactionIndex, TransactionIndex};

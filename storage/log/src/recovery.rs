@@ -10,6 +10,7 @@
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use flowstone_batch::HEADER_LEN;
 use flowstone_types::{Offset, Timestamp};
 
 use crate::index::{OffsetIndex, TimeIndex};
@@ -105,9 +106,10 @@ pub fn plan(files: &[Found], clean: bool, recovery_point: Offset, start: Offset)
         let indexed = sized(*base, false, OffsetIndex::ENTRY_BYTES)
             && sized(*base, true, TimeIndex::ENTRY_BYTES);
         let aborted = aborted.get(base).copied().unwrap_or(0);
-        // A repair brings back the batches of an emptied segment, but not its transaction index.
-        let is_emptied = *file_bytes == 0 && next.is_some();
-        let log_bytes = if is_emptied { u32::MAX.into() } else { *file_bytes };
+        // A sealed segment may have been shortened. Its transaction index then has more entries than the file has markers.
+        let marker_bytes =
+            |next: Offset| (next.0 - base.0).unsigned_abs().saturating_mul(HEADER_LEN as u64);
+        let log_bytes = next.map_or(*file_bytes, marker_bytes);
         let indexed = indexed && TransactionIndex::check_len(aborted, log_bytes).is_ok();
         let stored = clean || (next.is_some() && next <= stored_end);
         plan.segments.push(PlannedSegment {
@@ -223,15 +225,18 @@ mod tests {
         assert_eq!(aborted(0), (false, false));
         assert_eq!(aborted(34), (true, false));
         assert_eq!(aborted(33), (true, true), "a part of an entry");
-        assert_eq!(aborted(68), (true, true), "more than the segment can have");
+        assert_eq!(aborted(101 * 34), (true, true), "more than the segment can have");
     }
 
     #[test]
-    fn an_emptied_segment_keeps_its_transaction_index() {
-        let mut files = found(&[&THREE[..], &["00000000000000000100.txnindex"]].concat());
-        (files[3].bytes, files[11].bytes) = (0, 68);
-        let second = plan(&files, true, Offset(0), Offset(0)).segments[1];
-        assert_eq!((second.has_aborted, second.scan), (true, false));
+    fn a_shortened_segment_keeps_its_transaction_index() {
+        for bytes in [0, 100] {
+            let mut files = found(&[&THREE[..], &["00000000000000000100.txnindex"]].concat());
+            files[3].bytes = bytes;
+            files[11].bytes = 68;
+            let second = plan(&files, true, Offset(0), Offset(0)).segments[1];
+            assert_eq!((second.has_aborted, second.scan), (true, false));
+        }
     }
 
     #[test]

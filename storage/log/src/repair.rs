@@ -1,16 +1,12 @@
-//! The repair of a sealed segment, decided: which bytes are damaged, and whether batches of other replicas may stand in.
+//! The repair of a sealed segment, decided: which bytes are damaged, and which batches of other replicas replace them.
 //!
-//! A [`Survey`] goes through the segment, and finds each [`Hole`]. A [`StandIn`] collects the batches for one hole from any
-//! number of replicas, and says how they get into the segment. The shell reads, fetches and writes.
+//! A [`Survey`] goes through the segment, and finds each [`Hole`]. A [`StandIn`] looks for the exact bytes of one hole among the
+//! batches of other replicas. If they are not found, or the file is shortened ([`IndexedEnd`]), a [`LogCopy`] collects the batches
+//! for new segments. The shell reads, fetches and writes.
 //!
-//! A file that was shortened has no intact batch behind its hole. Such a lost end is replaced in steps, each a [`Hole`] of its own.
-//! The segment's indexes show what it had ([`IndexedEnd`]).
-//!
-//! Invariants:
-//! - A repair changes only holes. Each batch that stands in has a correct checksum, offsets of its hole, and its leader epoch.
-//! - Replicas compact on their own, so they may have other records in a hole than this log had. Such records stand in only if
-//!   neither log lacks a tombstone from the hole on. Otherwise a deleted key could return.
+//! Invariant: each batch that is taken has a correct checksum, and offsets and a leader epoch that fit this log.
 
+mod copy;
 mod indexed_end;
 mod stand_in;
 mod survey;
@@ -18,11 +14,13 @@ mod survey;
 use core::ops::Range;
 
 use bytes::Bytes;
+use flowstone_batch::{BatchHeader, batches, crc_ok};
 use flowstone_types::Offset;
 use thiserror::Error;
 
+pub use copy::{LogCopy, Scope, Source};
 pub use indexed_end::IndexedEnd;
-pub use stand_in::{Fetched, Mend, OwnLog, StandIn};
+pub use stand_in::StandIn;
 pub use survey::{Survey, Surveyed};
 
 /// Bytes of a segment that are not the batches which were written there. Intact batches or the segment's ends surround them.
@@ -36,26 +34,46 @@ pub struct Hole {
     pub offsets: Range<Offset>,
     /// Only a leader epoch is in doubt, so readers still get the batch.
     pub is_readable: bool,
-    /// The hole is a lost end, of a segment with these indexes.
-    pub lost_end: Option<IndexedEnd>,
 }
 
 impl Hole {
-    /// All of a segment from `position` on.
-    pub const fn lost_end(position: u64, offsets: Range<Offset>, indexed: IndexedEnd) -> Self {
-        Self { position, bytes: Bytes::new(), offsets, is_readable: false, lost_end: Some(indexed) }
-    }
-
     /// The position behind it.
     pub const fn end(&self) -> u64 {
         self.position + self.bytes.len() as u64
     }
 }
 
-/// Why a hole stays as it is.
+/// The response of a replica. Nothing in it is checked yet.
+#[derive(Clone, Debug)]
+pub struct Fetched {
+    /// The batches from the fetch offset on. Apache Kafka sends damaged ones too, and may cut the last one.
+    pub records: Bytes,
+    /// The replica is not compacted beyond this offset.
+    pub high_watermark: Offset,
+    /// The offset after the last tombstone or marker that the replica has removed. `None` if it does not tell.
+    pub expired_below: Option<Offset>,
+    /// Whether the replica tells that offset once it removes another tombstone. Apache Kafka does not.
+    pub tells_expiry: bool,
+}
+
+impl Fetched {
+    /// The batches up to the first that is cut or has a wrong checksum.
+    pub fn intact(&self) -> impl Iterator<Item = (BatchHeader, Bytes)> {
+        let whole = batches(&self.records).map_while(Result::ok);
+        let intact = whole.take_while(|(_, _, batch)| crc_ok(batch));
+        intact.map(|(_, header, batch)| (header, self.records.slice_ref(batch)))
+    }
+}
+
+/// Whether compaction has removed no record of this batch.
+const fn is_complete(header: &BatchHeader) -> bool {
+    header.count > header.last_offset_delta
+}
+
+/// Why batches are not taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum Unfit {
-    /// The hole or its stand-in is larger than this limit.
+    /// The hole is larger than this limit.
     #[error("the damage covers more than {0} bytes")]
     TooLarge(usize),
     /// The segment has records of Kafka before 0.11.
@@ -70,18 +88,11 @@ pub enum Unfit {
     /// The batch at this offset is from another history, or its epoch is damaged.
     #[error("the replica's batch at offset {0} has another leader epoch")]
     Epoch(Offset),
-    /// The batches differ from the damaged ones, and compaction does not explain that.
-    #[error("the replica's batches differ from the damaged ones")]
-    Differs,
-    /// The batches differ, and one of the logs may lack a tombstone.
-    #[error("the replicas are compacted differently, and a deleted key could return")]
-    MayRevive,
-    /// The batches differ, and this log may have forgotten that their transaction was aborted.
-    #[error("the replicas are compacted differently, and an aborted record could return")]
-    MayBeAborted,
-    /// The batches differ, and this log may lack the records that have replaced others there.
-    #[error("the replica may be compacted beyond the end of this log")]
-    Ahead,
+    /// The replica may lack a tombstone or a marker at this offset, and the copy may have the records that it ends.
+    #[error(
+        "the replica may have removed a tombstone at offset {0}, so a deleted key could return"
+    )]
+    MayRevive(Offset),
 }
 
 #[cfg(test)]

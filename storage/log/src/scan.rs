@@ -57,6 +57,7 @@ pub struct Scanner {
     next: Offset,
     file_bytes: u64,
     check_crc: bool,
+    batch_end: Option<Offset>,
 }
 
 impl Scanner {
@@ -69,7 +70,14 @@ impl Scanner {
         file_bytes: u64,
         check_crc: bool,
     ) -> Self {
-        Self { base, position, next, file_bytes, check_crc }
+        Self { base, position, next, file_bytes, check_crc, batch_end: None }
+    }
+
+    /// The same for a log of which a batch is known to have ended just before this offset. That checks the base offset of the last
+    /// batch, which no other batch follows.
+    #[must_use]
+    pub const fn with_batch_end(self, batch_end: Option<Offset>) -> Self {
+        Self { batch_end, ..self }
     }
 
     /// Where the next batch would start. After the end: how much of the file is good.
@@ -131,12 +139,17 @@ impl Scanner {
             }
             // The base offset is outside of the CRC. Compaction leaves gaps, but what follows a gap
             // goes on behind it: where it does not, the offset is damaged.
-            if header.base_offset != self.next && left >= (bytes + HEADER_LEN) as u64 {
-                let Some(after) = window.get(bytes..bytes + HEADER_LEN) else {
+            if header.base_offset != self.next {
+                let after = window.get(bytes..bytes + HEADER_LEN);
+                if after.is_none() && left >= (bytes + HEADER_LEN) as u64 {
                     return Step::More(bytes + HEADER_LEN);
+                }
+                let last = header.last_offset();
+                let is_misplaced = match after.map(BatchHeader::parse) {
+                    Some(Ok(after)) => after.base_offset <= last,
+                    _ => self.batch_end.is_some_and(|end| self.next < end && end <= last),
                 };
-                let goes_on = |after: BatchHeader| after.base_offset > header.last_offset();
-                if BatchHeader::parse(after).is_ok_and(|after| !goes_on(after)) {
+                if is_misplaced {
                     return Step::End(End::Invalid);
                 }
             }
@@ -212,15 +225,31 @@ pub struct Cut {
     pub has_empty_batch: bool,
 }
 
-/// Finds the batches wanted in `window`, which starts with a batch. What comes from a disk is checked against its
-/// `segment`'s offsets, from its base up to the next one's: a batch whose CRC is wrong is no batch then, nor is one whose
-/// offsets (the first is outside of the CRC) are not the segment's or do not follow those before it.
-pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) -> Cut {
+/// What is known of the rest of a segment, from the start of a window on.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OnDisk {
+    /// The offsets that its batches may have. They end at the next segment, or at the written end of the log.
+    pub offsets: Range<Offset>,
+    /// Its bytes.
+    pub bytes: u64,
+}
+
+impl OnDisk {
+    /// Whether there is room for another batch behind the first `bytes`.
+    const fn continues_behind(&self, bytes: usize) -> bool {
+        (bytes + HEADER_LEN) as u64 <= self.bytes
+    }
+}
+
+/// Finds the batches wanted in `window`, which starts with a batch. Bytes from a `segment` on disk are checked: a batch with a
+/// wrong CRC is no batch. The CRC does not cover the base offset. So a batch must also have offsets of its segment, and must either
+/// continue the previous batch exactly, or end before the next one.
+pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&OnDisk>) -> Cut {
     let mut start = 0;
     let mut at = 0;
     let mut next = wanted.from;
     let mut left_out = 0;
-    let mut follows = segment.map(|segment| segment.start);
+    let mut follows = segment.map(|segment| segment.offsets.start);
     let mut has_empty_batch = false;
     let end = loop {
         let rest = &window[at..];
@@ -231,10 +260,11 @@ pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) -> Cu
         let bytes = header.total_len();
         let last = header.last_offset();
         if follows.is_some_and(|follows| header.base_offset < follows)
-            || segment.is_some_and(|segment| last >= segment.end)
+            || segment.is_some_and(|segment| last >= segment.offsets.end)
         {
             break CutEnd::NoBatch;
         }
+        let continues = follows == Some(header.base_offset);
         follows = segment.map(|_| last.plus(1));
         if last < wanted.from {
             if bytes > rest.len() {
@@ -259,8 +289,11 @@ pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) -> Cu
         }
         let first = start == at;
         let fits = at + bytes - start <= wanted.bytes_max || (first && wanted.at_least_one);
-        if last >= wanted.below || !fits {
-            left_out = if first && last < wanted.below { bytes } else { 0 };
+        let is_above = last >= wanted.below;
+        // If the first batch only seemed to reach `below`, the reader would get neither records nor an error.
+        let ends_here = if is_above { !first || segment.is_none() } else { !fits };
+        if ends_here {
+            left_out = if first && !is_above { bytes } else { 0 };
             break CutEnd::Enough;
         }
         if bytes > rest.len() {
@@ -269,12 +302,16 @@ pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) -> Cu
         if header.last_offset_delta < 0 || (segment.is_some() && !crc_ok(&rest[..bytes])) {
             break CutEnd::NoBatch;
         }
-        // Behind a gap, which compaction leaves, the batch after it tells whether this one is where it belongs.
-        if segment.is_some()
-            && header.base_offset > next
-            && BatchHeader::parse(&rest[bytes..]).is_ok_and(|after| after.base_offset <= last)
-        {
-            break CutEnd::NoBatch;
+        if !continues && segment.is_some_and(|it| it.continues_behind(at + bytes)) {
+            let Some(after) = rest.get(bytes..bytes + HEADER_LEN) else {
+                break CutEnd::Window(bytes + HEADER_LEN);
+            };
+            if BatchHeader::parse(after).is_ok_and(|after| after.base_offset <= last) {
+                break CutEnd::NoBatch;
+            }
+        }
+        if is_above {
+            break CutEnd::Enough;
         }
         at += bytes;
         next = last.plus(1);
@@ -283,30 +320,29 @@ pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) -> Cu
     Cut { range: start..at, next, end, left_out, has_empty_batch }
 }
 
-/// [`cut`] for the first batch of `windows`, which follow each other. The batch may span any number of them. A batch below
-/// `wanted.from` is no batch here.
-pub fn cut_first(windows: &[impl AsRef<[u8]>], wanted: Wanted, segment: &Range<Offset>) -> Cut {
+/// [`cut`] for the first batch of `windows`, which follow each other. The batch may span any number of them. A batch that does not
+/// end among the wanted offsets is no batch here.
+pub fn cut_first(windows: &[impl AsRef<[u8]>], wanted: Wanted, segment: &OnDisk) -> Cut {
     let none =
         |end| Cut { range: 0..0, next: wanted.from, end, left_out: 0, has_empty_batch: false };
     let Some(raw) = header_at(windows, 0) else { return none(CutEnd::Window(HEADER_LEN)) };
     let Ok(header) = BatchHeader::parse(&raw) else { return none(CutEnd::NoBatch) };
     let bytes = header.total_len();
     let last = header.last_offset();
-    if header.base_offset < segment.start || !(wanted.from..segment.end).contains(&last) {
+    let Range { start, end } = segment.offsets;
+    if header.base_offset < start || !(wanted.from..wanted.below.min(end)).contains(&last) {
         return none(CutEnd::NoBatch);
-    }
-    if last >= wanted.below {
-        return none(CutEnd::Enough);
     }
     if bytes > wanted.bytes_max && !wanted.at_least_one {
         return Cut { left_out: bytes, ..none(CutEnd::Enough) };
     }
-    if bytes > windows.iter().map(|window| window.as_ref().len()).sum() {
-        return none(CutEnd::Window(bytes));
+    let needs_next = header.base_offset != start && segment.continues_behind(bytes);
+    let needed = if needs_next { bytes + HEADER_LEN } else { bytes };
+    if needed > windows.iter().map(|window| window.as_ref().len()).sum() {
+        return none(CutEnd::Window(needed));
     }
     let after = header_at(windows, bytes).and_then(|raw| BatchHeader::parse(&raw).ok());
-    let is_misplaced =
-        header.base_offset > wanted.from && after.is_some_and(|after| after.base_offset <= last);
+    let is_misplaced = needs_next && after.is_some_and(|after| after.base_offset <= last);
     if header.last_offset_delta < 0
         || is_misplaced
         || !crc_ok_in_parts(&raw, within(windows, HEADER_LEN..bytes))
@@ -528,8 +564,36 @@ mod tests {
         assert_eq!(first(&gap, 2), (2, 1, CutEnd::Enough));
     }
 
-    const OF: Range<Offset> = Offset(10)..Offset(20);
-    const ALL: Range<Offset> = Offset(0)..Offset(i64::MAX);
+    const OF: OnDisk = OnDisk { offsets: Offset(10)..Offset(20), bytes: u64::MAX };
+    const ALL: OnDisk = OnDisk { offsets: Offset(0)..Offset(i64::MAX), bytes: u64::MAX };
+
+    /// The index has led to the batch, so the previous one is not in the window.
+    #[test]
+    fn a_raised_offset_is_found_whatever_is_wanted() {
+        let mut bytes = segment(12, 4);
+        let batch = bytes.len() / 4;
+        bytes[7] = 13;
+        let end = |window: &[u8], from, below| {
+            let [from, below] = [from, below].map(Offset);
+            cut(window, Wanted { from, below, bytes_max: 1, at_least_one: true }, Some(&OF)).end
+        };
+        assert_eq!(end(&bytes, 13, 20), CutEnd::NoBatch);
+        assert_eq!(end(&bytes, 12, 14), CutEnd::NoBatch, "it seems to be uncommitted");
+        assert_eq!(end(&bytes[..batch], 13, 20), CutEnd::Window(batch + HEADER_LEN));
+    }
+
+    #[test]
+    fn a_known_end_of_a_batch_checks_the_last_one() {
+        let count = |last_base: i64, known: i64| {
+            let bytes = [segment(0, 2), segment(last_base, 1)].concat();
+            let scanner = Scanner::new(Offset(0), 0, Offset(0), bytes.len() as u64, true);
+            let mut scanner = scanner.with_batch_end(Some(Offset(known)));
+            let steps = (0..3).map(|_| scanner.step(&bytes[scanner.position() as usize..]));
+            steps.filter(|step| matches!(step, Step::Batch(_))).count()
+        };
+        assert_eq!([count(4, 6), count(260, 4), count(260, 262)], [3, 3, 3]);
+        assert_eq!([count(5, 6), count(260, 6)], [2, 2]);
+    }
 
     #[test]
     fn a_batch_is_checked_wherever_windows_divide_it() {
@@ -540,7 +604,8 @@ mod tests {
             Wanted { from: Offset(7), below: Offset(9), bytes_max: 1000, at_least_one: false };
         let first = |bytes: &[u8], at: usize, wanted| {
             let windows = [&bytes[..at / 2], &bytes[at / 2..at], &bytes[at..]];
-            cut_first(&windows, wanted, &(Offset(0)..Offset(100)))
+            let segment = OnDisk { offsets: Offset(0)..Offset(100), bytes: whole.len() as u64 };
+            cut_first(&windows, wanted, &segment)
         };
         for at in HEADER_LEN / 2..whole.len() {
             let found = first(&whole, at, wanted);
@@ -552,7 +617,7 @@ mod tests {
             assert_eq!(first(&whole[..at], at, wanted).end, CutEnd::Window(needed));
         }
         assert_eq!(first(&whole, 9, Wanted { bytes_max: 70, ..wanted }).end, CutEnd::Enough);
-        assert_eq!(first(&whole, 9, Wanted { below: Offset(7), ..wanted }).end, CutEnd::Enough);
+        assert_eq!(first(&whole, 9, Wanted { below: Offset(7), ..wanted }).end, CutEnd::NoBatch);
         assert_eq!(first(&whole, 9, Wanted { from: Offset(8), ..wanted }).end, CutEnd::NoBatch);
     }
 }

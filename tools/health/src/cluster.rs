@@ -197,8 +197,8 @@ fn damaged_segments(cluster: &ClusterFacts) -> Option<Finding> {
     let damaged = cluster.symptoms.iter().filter(|it| it.kind == Kind::DamagedSegment as i8);
     let lines = damaged.map(|it| format!("{}: {}", it.subject, it.text));
     let evidence: Vec<_> = lines.map(|line| line.replace(char::is_control, " ")).collect();
-    let advice = "Consumers of this replica wait at that offset. The broker replaces the records from another in-sync replica, and \
-         its log says why that has not worked yet. Start the replicas that are down. If the damage stays, see \"Damaged files\" in \
+    let advice = "Consumers of this replica wait at that offset. The broker replaces the records from another replica, and drops \
+         nothing before that. Start the replicas that are down, or free the space that a new copy needs. If the damage stays, see \"Damaged files\" in \
          docs/repair.md.";
     (!evidence.is_empty()).then(|| judge(DAMAGED_SEGMENTS, State::Wrong, &evidence, "", advice))
 }

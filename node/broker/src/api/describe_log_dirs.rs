@@ -153,10 +153,12 @@ async fn symptoms(shard: &Rc<Shard>) -> Symptoms {
 fn damaged_segments(shard: &Shard) -> Vec<Symptom> {
     let of_log = |log: Log| {
         let Damage { path, offset } = log.damage().into_iter().next()?;
+        let why = log.why_unrepaired().map(|why| format!(", and is not repaired: {why}"));
+        let why = why.unwrap_or_default();
         Some(Symptom {
             kind: Kind::DamagedSegment as i8,
             subject: Symptom::replica(log.topic(), log.id().index, shard.node.id.0),
-            text: format!("offset {offset} cannot be read from {}", path.display()),
+            text: format!("offset {offset} cannot be read from {}{why}", path.display()),
             ..Symptom::default()
         })
     };

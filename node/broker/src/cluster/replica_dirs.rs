@@ -7,7 +7,7 @@
 //! successor has its durable records.
 
 use super::controller_link;
-use super::stalls::slow_replicas;
+use super::stalls::{damaged_leaders, slow_replicas};
 use crate::broker::Broker;
 use flowstone_controller::LOST_DIRECTORY;
 use flowstone_controller::messages::{
@@ -32,7 +32,7 @@ const FULL_FOR: Duration = Duration::from_secs(1);
 enum Condition {
     /// It takes records.
     Takes(Uuid),
-    /// It has left the ISR because its disk is slow, and the ISR can do without it.
+    /// It has left the ISR because its disk is slow or its log is damaged, and the ISR can do without it.
     Slow,
     /// Its disk is full since a moment ago.
     Pauses(Uuid),
@@ -116,6 +116,7 @@ fn condition(shard: &Shard, id: PartitionId, since: Instant, now: Instant) -> Op
         LogState::Full if now.since(since) >= FULL_FOR => Some(Condition::Full(directory)),
         LogState::Full => Some(Condition::Pauses(directory)),
         LogState::Online if slow_replicas::stays_out(shard, id, directory) => Some(Condition::Slow),
+        LogState::Online if damaged_leaders::stays_out(shard, &partition) => Some(Condition::Slow),
         LogState::Online => Some(Condition::Takes(directory)),
         LogState::Failed(_) => {
             let mut dirs = shard.node.dirs.iter();

@@ -9,7 +9,9 @@ use super::probe::Probe;
 use super::systemd::{self, Event};
 use super::{full_disks, log_dirs, usage_file};
 use crate::broker::Broker;
-use crate::cluster::{image_changes, membership_task, quorum_task, replica_dirs, token_sweep};
+use crate::cluster::{
+    image_changes, membership_task, quorum_task, replica_dirs, stalls, token_sweep,
+};
 use crate::coordinator::markers;
 use crate::coordinator::memory::CoordinatorMemory;
 use crate::metrics::http;
@@ -477,6 +479,7 @@ fn run_tasks(broker: &Rc<Broker>) {
             let opening = Rc::clone(&broker);
             spawn(async move { image_changes::retry_offline(&opening).await });
             replica_dirs::tell(&broker);
+            stalls::damaged_leaders::hand_over(&broker);
             full_disks::look_after(&broker);
         }
     });

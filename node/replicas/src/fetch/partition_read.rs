@@ -13,7 +13,9 @@ use flowstone_base::refusal::Refusal;
 use flowstone_log::AbortedTransaction;
 use flowstone_partition::{EpochEnd, Isolation};
 use flowstone_runtime::turn_began;
+use flowstone_store::ReadError;
 use flowstone_types::{NodeId, Offset};
+use flowstone_wire::ErrorCode;
 use flowstone_wire::tombstones::ExpiredBelow;
 
 /// What was read from one partition.
@@ -226,6 +228,16 @@ fn refused(partition: &Partition, refusal: Refusal) -> Attempt {
     Attempt::last(Err(refusal))
 }
 
+#[cold]
+fn not_read(partition: &Partition, reader: &Reader, error: ReadError) -> NotRead {
+    match error.into() {
+        NotRead::Refused(refusal) if !reader.is_replica() => {
+            NotRead::Refused(partition.for_client(refusal))
+        }
+        other => other,
+    }
+}
+
 /// Adds records below the offset `end` to `read`, as many as the response, the request's limit and
 /// the memory allow.
 async fn read_records<K>(
@@ -279,12 +291,7 @@ async fn read_records<K>(
                 }
                 other => other,
             };
-            local.map_err(|error| match error.into() {
-                NotRead::Refused(refusal) if !reader.is_replica() => {
-                    NotRead::Refused(partition.for_client(refusal))
-                }
-                other => other,
-            })
+            local.map_err(|error| not_read(partition, reader, error))
         };
         match records {
             Ok(first) if first.left_out > 0 && room.is_empty => {
@@ -308,11 +315,19 @@ async fn read_records<K>(
             return Ok(Again::WithMemory(bytes_max));
         }
     };
+    // A follower would keep a damaged leader epoch. Only another in-sync replica can show whether it is damaged.
+    if reader.is_follower()
+        && log.awaits_comparison(&(from..records.next))
+        && partition.isr_len() > 1
+    {
+        return Err(NotRead::Refused(ErrorCode::KafkaStorageError.into()));
+    }
     if memory.spend(&mut records) {
         partition.log.note_copy(records.bytes);
     }
     if reader.isolation() == Isolation::ReadCommitted && records.bytes > 0 && next >= local_start {
-        read.aborted = log.aborted(from.max(local_start)..records.next).await?;
+        let aborted = log.aborted(from.max(local_start)..records.next).await;
+        read.aborted = aborted.map_err(|error| not_read(partition, reader, error))?;
     }
     read.has_more = records.next < end;
     read.parts = records.parts;

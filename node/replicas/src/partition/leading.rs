@@ -58,7 +58,8 @@ impl Partition {
         self.isr_len().cmp(&before)
     }
 
-    fn isr_len(&self) -> usize {
+    /// How many replicas are in sync. 0 unless this one leads.
+    pub(crate) fn isr_len(&self) -> usize {
         match self.shell.replica().role() {
             Role::Leader(leader) => leader.isr().committed().len(),
             Role::Follower(_) | Role::Offline(_) => 0,

@@ -1,4 +1,4 @@
-//! Fetches the batches for the repair of a damaged segment from the other in-sync replicas.
+//! Fetches the batches for the repair of a damaged segment from the other replicas.
 //!
 //! The request is a consumer's Fetch with the replica id -2, as Kafka's ReplicaVerificationTool
 //! sends it. With that id, followers answer too, only committed records are returned, and a leader
@@ -8,8 +8,10 @@ use super::broker_address;
 use super::context::Context;
 use crate::fetch::reader::ANY_REPLICA;
 use flowstone_base::life::Stage;
+use flowstone_controller::LOST_DIRECTORY;
 use flowstone_links::Links;
 use flowstone_log::repair::Fetched;
+use flowstone_metadata::features;
 use flowstone_store::{Log, Sources};
 use flowstone_types::{NodeId, Offset, PartitionId, millis};
 use flowstone_wire::ErrorCode;
@@ -25,7 +27,7 @@ const VERSIONS: RangeInclusive<i16> = 13..=14;
 const RESPONSE_BYTES: i32 = 256 << 10;
 /// How long a replica may wait for records, such as from tiered storage.
 const WAIT_MS: i32 = 500;
-/// The most consecutive damaged bytes that are repaired. The limit is higher for a topic with a
+/// The most consecutive damaged bytes that are repaired in place. The limit is higher for a topic with a
 /// large `max.message.bytes`.
 const HOLE_BYTES_MAX: usize = 8 << 20;
 /// A repair must be able to hold this many of the topic's largest batches: damage may span two
@@ -44,23 +46,26 @@ pub async fn run(context: Rc<Context>) {
         let Ok(settings) = base.view.settings(id.topic) else { continue };
         let bytes_max = HOLE_BYTES_MAX.max(HOLE_BATCHES * settings.rules(true).max_message_bytes);
         let links = Links::new(format!("broker-{}-repair", base.node.id), to_brokers);
-        log.repair(&InSyncReplicas { context: &context, id, links }, bytes_max).await;
+        log.repair(&OtherReplicas { context: &context, id, links }, bytes_max).await;
     }
 }
 
-/// The other in-sync replicas of a partition.
-struct InSyncReplicas<'a> {
+/// The other in-sync replicas of a partition, and then those that have left the ISR for their disk. These may be damaged elsewhere.
+struct OtherReplicas<'a> {
     context: &'a Context,
     id: PartitionId,
     links: Links,
 }
 
-impl Sources for InSyncReplicas<'_> {
+impl Sources for OtherReplicas<'_> {
     fn brokers(&self) -> Vec<NodeId> {
         let base = &self.context.base;
         let image = self.context.base.view.image();
-        let isr = image.topics.partition(self.id).into_iter().flat_map(|it| it.isr.iter());
-        isr.copied().filter(|id| *id != base.node.id).collect()
+        let Some(told) = image.topics.partition(self.id) else { return Vec::new() };
+        let places = told.replicas.iter().zip(&*told.directories);
+        let left = places.filter(|(_, directory)| **directory == LOST_DIRECTORY).map(|(id, _)| id);
+        let left = left.filter(|id| image.is_active(**id) && !told.isr.contains(id));
+        told.isr.iter().chain(left).copied().filter(|id| *id != base.node.id).collect()
     }
 
     async fn fetch(&self, broker: NodeId, from: Offset) -> Result<Fetched, String> {
@@ -95,7 +100,12 @@ impl Sources for InSyncReplicas<'_> {
             let name = ErrorCode::from_number(code).map_or("an unknown error", ErrorCode::name);
             return Err(format!("{name} at offset {from}"));
         }
+        let image = base.view.image();
         Ok(Fetched {
+            tells_expiry: image
+                .brokers
+                .get(&broker)
+                .is_some_and(|it| features::is_flowstone(&it.features)),
             high_watermark: Offset(answer.high_watermark),
             expired_below: ExpiredBelow::of(&answer.unknown_tags).map(|it| it.0),
             records: answer.records.unwrap_or_default(),

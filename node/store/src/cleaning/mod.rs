@@ -13,7 +13,6 @@ mod cleaner;
 mod expiry;
 mod output;
 mod pass;
-mod substitute;
 mod swap;
 mod tombstones;
 
@@ -36,8 +35,8 @@ use crate::store::Store;
 use expiry::Expiry;
 
 pub use cleaner::{Cleaner, CleanerSettings, CleanerStats};
-pub(crate) use output::discard;
-pub(crate) use substitute::{Substitute, substitute};
+pub(crate) use output::{Output, discard};
+pub(crate) use pass::Pass;
 pub(crate) use swap::finish_swaps;
 pub(crate) use tombstones::Tombstones;
 
@@ -81,12 +80,16 @@ impl Cleaning {
         self.dirty_from(to);
     }
 
-    /// Has the records from `offset` on compacted again. Returns the checkpoint that says so.
-    fn dirty_from(&mut self, offset: Offset) -> &Checkpoint {
+    /// Has the whole log compacted again.
+    pub fn start_over(&mut self) {
+        self.swapped_below = self.swapped_below.max(self.checkpoint.first_dirty);
+        self.dirty_from(Offset::ZERO);
+    }
+
+    fn dirty_from(&mut self, offset: Offset) {
         self.checkpoint.truncate(offset);
         self.expiry.truncate(offset);
         self.oldest_dirty = None;
-        &self.checkpoint
     }
 
     /// Notes that a repair begins. Any truncation ends it.

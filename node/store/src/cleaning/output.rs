@@ -21,7 +21,7 @@ const STEP_BYTES_MAX: u64 = 1 << 20;
 const UNFLUSHED_BYTES_MAX: u64 = 32 * STEP_BYTES_MAX;
 
 /// A cleaned segment that is being written.
-pub(super) struct Output<'a> {
+pub(crate) struct Output<'a> {
     pass: &'a Pass<'a>,
     path: PathBuf,
     file: File,

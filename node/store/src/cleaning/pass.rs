@@ -27,10 +27,10 @@ use crate::log::{Health, Inner, Log};
 use crate::tasks::Guard;
 
 /// A pass under way.
-pub(super) struct Pass<'a> {
+pub(crate) struct Pass<'a> {
     pub log: &'a Rc<Inner>,
     clock: Clock,
-    /// What its task runs: a pass, or a repair that swaps a segment.
+    /// What its task runs: a pass, or a repair that swaps segments.
     activity: Activity,
 }
 

@@ -1,69 +1,43 @@
-//! Mends the holes of a segment, one after the other. A hole that gets its original batches back is overwritten in place.
+//! Overwrites the holes of a segment with their original batches, one after the other.
 
 use bytes::Bytes;
 use flowstone_log::Activity;
-use flowstone_log::repair::{Hole, IndexedEnd, Mend};
+use flowstone_log::repair::Hole;
 use flowstone_runtime::{File, OpenOptions, PAGE_BYTES};
-use flowstone_types::NodeId;
+use flowstone_types::{NodeId, Offset};
+use tracing::info;
 
-use super::rewrite::Substitutes;
 use super::{Repair, Sources, Unrepaired};
-use crate::cleaning::{Stop, Substitute};
+use crate::cleaning::Stop;
 use crate::error::{Action, StorageError};
+use crate::shortened::indexed_end;
 
 impl<S: Sources> Repair<'_, S> {
-    /// Overwrites the holes that can be repaired in place, and adds the batches for the others to
-    /// `substitutes`. Returns the segment's lost end, if it has one. If a hole stays, the later ones
-    /// are still mended, and the error is that of the first.
-    pub(super) async fn mend_holes(
-        &mut self,
-        file: &File,
-        indexed: IndexedEnd,
-        substitutes: &mut Substitutes,
-    ) -> Result<Option<Hole>, Unrepaired> {
+    /// Overwrites the holes whose exact bytes another replica has. Returns the first offset that needs a new copy instead. If no replica
+    /// answers for a hole, the later ones are still mended, and the error is that of the first.
+    pub(super) async fn mend_holes(&mut self, file: &File) -> Result<Option<Offset>, Unrepaired> {
+        let indexed = indexed_end(&self.log.path(), self.span.segment.base).await?;
         let mut search = self.search(file, indexed);
         let mut first_error = None;
+        let mut inexact = None;
         while let Some(hole) = self.next_hole(&mut search).await? {
-            match self.mend(&hole, substitutes).await {
-                Ok(()) => {}
+            match self.find_exact_bytes(&hole).await {
+                Ok(Some((batches, from))) => {
+                    self.restore(&hole, batches, from).await?;
+                    continue;
+                }
+                Ok(None) if hole.is_readable => {}
+                Ok(None) => inexact = inexact.or(Some(hole.offsets.start)),
                 Err(why @ Unrepaired::Stopped(_)) => return Err(why),
-                Err(Unrepaired::NoCopy(_)) if self.may_be_cut_batch(&hole) => {
-                    search.note_lost_end(hole.position, hole.offsets.start);
-                    break;
-                }
-                Err(why) => {
-                    self.note_still_damaged(&hole);
-                    first_error.get_or_insert(why);
-                }
+                Err(why) => first_error = first_error.or(Some(why)),
+            }
+            if !hole.is_readable {
+                self.note_unreadable(hole.offsets.start);
             }
         }
-        first_error.map_or(Ok(search.lost_end), Err)
-    }
-
-    /// Fetches the batches for one hole. Writes them in place, or adds them to `substitutes`.
-    async fn mend(&mut self, hole: &Hole, substitutes: &mut Substitutes) -> Result<(), Unrepaired> {
-        let (mend, from) = self.find_stand_in(hole).await?;
-        match mend {
-            Mend::Restore(batches) => self.restore(hole, batches, from).await?,
-            Mend::Substitute { batches, compacted_below } => {
-                let positions = hole.position..hole.end();
-                let offsets = hole.offsets.clone();
-                let substitute = Substitute { positions, offsets, batches, compacted_below };
-                substitutes.add(substitute, from, self.bytes_max)?;
-                self.note_still_damaged(hole); // Until the new segment is in place.
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether the hole may be the start of a batch within which the file ends.
-    fn may_be_cut_batch(&self, hole: &Hole) -> bool {
-        !hole.is_readable && hole.end() == self.span.segment.bytes
-    }
-
-    fn note_still_damaged(&mut self, hole: &Hole) {
-        if !hole.is_readable {
-            self.note_unreadable(&hole.offsets);
+        match (inexact.or(search.lost_from), first_error) {
+            (None, Some(why)) => Err(why),
+            (inexact, _) => Ok(inexact),
         }
     }
 
@@ -95,7 +69,8 @@ impl<S: Sources> Repair<'_, S> {
         written.await.map_err(StorageError::io(Action::Write, &path))?;
         file.datasync().await.map_err(StorageError::io(Action::Flush, &path))?;
         log.shard.reads.borrow_mut().forget(log.id, Some(base));
-        self.count(&hole.offsets, from);
+        self.count();
+        info!(path = %path.display(), first_offset = %hole.offsets.start, last_offset = %hole.offsets.end.plus(-1), broker = from.0, "damaged records were replaced from another replica. Check the disk");
         Ok(())
     }
 }

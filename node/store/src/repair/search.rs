@@ -1,4 +1,5 @@
-//! Reads a damaged segment from front to back, to find its holes and its lost end.
+//! Reads a damaged segment from front to back, to find its holes. A *lost end* is the rest of a file that is shortened, or everything
+//! from a hole that is too large for the memory.
 
 use bytes::Bytes;
 use flowstone_log::repair::{Hole, IndexedEnd, Survey, Surveyed, Unfit};
@@ -19,22 +20,15 @@ pub(super) struct Search<'a> {
     window: Bytes,
     /// The base offset of the next segment.
     end: Offset,
-    /// The segment's lost end, once the search has ended at one.
-    pub lost_end: Option<Hole>,
-}
-
-impl Search<'_> {
-    /// Notes that the segment is lost from this position and offset on.
-    pub fn note_lost_end(&mut self, position: u64, offset: Offset) {
-        self.lost_end = Some(Hole::lost_end(position, offset..self.end, self.indexed));
-    }
+    /// Once the search has ended at a lost end: its first offset.
+    pub lost_from: Option<Offset>,
 }
 
 impl<S: Sources> Repair<'_, S> {
     /// Begins a search at the start of the segment's `file`.
     pub(super) fn search<'a>(&self, file: &'a File, indexed: IndexedEnd) -> Search<'a> {
         let survey = Survey::new(self.span, self.bytes_max);
-        Search { file, indexed, survey, window: Bytes::new(), end: self.span.end, lost_end: None }
+        Search { file, indexed, survey, window: Bytes::new(), end: self.span.end, lost_from: None }
     }
 
     /// Finds the next hole. `None` at the segment's end, or at the start of its lost end.
@@ -58,12 +52,11 @@ impl<S: Sources> Repair<'_, S> {
                     search.window = search.window.slice((hole.end() - began) as usize..);
                     return Ok(Some(hole));
                 }
-                // A hole that is too large for the memory begins the lost end.
-                Ok(Surveyed::Hole(hole)) => search.note_lost_end(hole.position, hole.offsets.start),
-                Err(Unfit::TooLarge(_)) => search.note_lost_end(position, next),
+                Ok(Surveyed::Hole(hole)) => search.lost_from = Some(hole.offsets.start),
+                Err(Unfit::TooLarge(_)) => search.lost_from = Some(next),
                 Ok(Surveyed::End) => {
                     if search.indexed.shows_loss(position, &(next..search.end)) {
-                        search.note_lost_end(position, next);
+                        search.lost_from = Some(next);
                     }
                 }
                 Err(unfit) => return Err(unfit.into()),

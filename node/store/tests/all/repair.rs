@@ -1,7 +1,7 @@
 //! The repair of sealed segments, on a simulated disk. The other replica is a copy of the batches.
 
 use std::cell::Cell;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,10 +14,12 @@ use flowstone_runtime::{File, OpenOptions, deadline, fs, now, sleep, spawn, wall
 use flowstone_store::{Compaction, Log, LogConfig, LogDir, Sources, Store};
 use flowstone_types::{NodeId, Offset, Timestamp};
 
-const FIRST: &str = "/data/topic-0/00000000000000000000.log";
+pub const FIRST: &str = "/data/topic-0/00000000000000000000.log";
 /// The first segment has 15 batches of this size, each with one record.
 pub const BATCH_BYTES: usize = 1_078;
 const COUNT: u64 = 20;
+/// A segment takes several responses.
+const RESPONSE_BYTES: usize = 5_000;
 
 /// Another replica.
 #[derive(Clone)]
@@ -46,10 +48,17 @@ impl Sources for Replica {
 
     async fn fetch(&self, _: NodeId, from: Offset) -> Result<Fetched, String> {
         sleep(self.delay).await;
-        let first = batches(&self.batches).flatten().find(|it| it.1.last_offset() >= from);
-        let records = Bytes::copy_from_slice(&self.batches[first.ok_or("no records")?.0..]);
-        let high_watermark = batches(&records).flatten().last().unwrap().1.last_offset().plus(1);
-        Ok(Fetched { records, high_watermark, expired_below: self.expired_below })
+        let all = || batches(&self.batches).flatten();
+        let first = all().find(|it| it.1.last_offset() >= from).ok_or("no records")?.0;
+        let end = self.batches.len().min(first + RESPONSE_BYTES);
+        let records = Bytes::copy_from_slice(&self.batches[first..end]);
+        let high_watermark = all().last().unwrap().1.last_offset().plus(1);
+        Ok(Fetched {
+            records,
+            high_watermark,
+            expired_below: self.expired_below,
+            tells_expiry: true,
+        })
     }
 }
 
@@ -63,7 +72,7 @@ pub async fn spoil(path: &Path, at: usize, len: usize, change: fn(u8) -> u8) {
     file.datasync().await.unwrap();
 }
 
-async fn flip(batch: usize, byte: usize) {
+pub async fn flip(batch: usize, byte: usize) {
     spoil(Path::new(FIRST), batch * BATCH_BYTES + byte, 1, |byte| byte ^ 1).await;
 }
 
@@ -115,17 +124,21 @@ impl Node {
     /// Runs `meanwhile` while the node is down.
     pub async fn restart_after(self, meanwhile: impl Future<Output = ()>) -> Self {
         let is_compacted = self.log.config().compaction.is_some();
-        self.store.shutdown().await.unwrap();
-        self.dir.close(-1).await.unwrap();
+        self.stop().await;
         meanwhile.await;
         Self::start(is_compacted).await
+    }
+
+    pub async fn stop(self) {
+        self.store.shutdown().await.unwrap();
+        self.dir.close(-1).await.unwrap();
     }
 
     pub async fn can_read(&self, offset: i64) -> bool {
         self.log.read(Offset(offset), self.log.log_end(), 1, true).await.is_ok()
     }
 
-    pub async fn repair(&self, from: &Replica) {
+    pub async fn repair(&self, from: &impl Sources) {
         self.log.repair(from, 1 << 20).await;
     }
 
@@ -266,51 +279,50 @@ fn a_repair_that_waits_for_a_replica_gives_up_for_a_truncation_and_a_shutdown() 
 }
 
 #[test]
-fn a_compacted_segment_takes_other_batches_only_if_that_is_safe_and_there_is_room() {
-    live_in(1, |control, machine| async move {
-        let (node, copy) = Node::filled(true).await;
-        flip(3, 500).await;
-        node.store.clean(wall_clock()).await;
-        let compacted = copy.without(3);
-        let before = control.files(machine);
-        node.repair(&Replica { expired_below: Some(Offset(4)), ..compacted.clone() }).await;
-        sleep(Duration::from_secs(10)).await;
-        control.set_capacity(machine, Some(control.disk_used(machine) + 20_000));
-        node.repair(&compacted).await;
-        let of_log = |files: std::collections::BTreeMap<PathBuf, Vec<u8>>| {
-            files.into_iter().filter(|it| it.0.starts_with("/data/topic-0")).collect::<Vec<_>>()
-        };
-        assert!(of_log(control.files(machine)) == of_log(before));
-        assert_eq!(node.damaged_offsets(), [3]);
-
-        control.set_capacity(machine, None);
-        sleep(Duration::from_secs(10)).await;
-        node.repair(&compacted).await;
-        assert_eq!((node.damaged_offsets(), node.store.usage().repairs), (vec![], 1));
-        assert!(read_all(&node.log, 1).await == compacted.batches);
-        node.store.clean(wall_clock()).await;
-        assert_eq!(node.log.first_dirty(), Offset(15), "compaction continues");
+fn a_power_cut_during_a_restore_leaves_each_sector_old_or_mended() {
+    let world = World::new(3);
+    let control = world.control();
+    let machine = world.machine("node");
+    let told = Rc::new(Cell::new(None));
+    let tell = told.clone();
+    live_on(&world, machine, move || {
+        let control = control.clone();
+        let tell = tell.clone();
+        async move {
+            let (node, copy) = Node::filled(true).await;
+            spoil(Path::new(FIRST), 3_500, 2_000, |_| 0xff).await;
+            assert!(!node.can_read(3).await);
+            let old = fs::read(Path::new(FIRST)).await.unwrap();
+            control.record(machine);
+            node.repair(&copy).await;
+            tell.set(Some((copy, old, fs::read(Path::new(FIRST)).await.unwrap())));
+        }
     });
+    let (source, old, mended) = told.take().unwrap();
+    let mut rng = Rng::new(3);
+    let mut seen = [0; 2];
+    let moments = world.recorded(machine);
+    drop(world);
+    for image in moments.iter().flat_map(|moment| endings(moment, &mut rng)) {
+        let found = start_on(&image, &source).swap_remove(0);
+        seen[usize::from(found == mended)] += 1;
+        for (it, (old, mended)) in found.chunks(512).zip(old.chunks(512).zip(mended.chunks(512))) {
+            // The simulator may stop a write at any byte.
+            let written = it.iter().zip(mended).take_while(|(a, b)| a == b).count();
+            assert!(it[written..] == old[written..]);
+        }
+    }
+    assert!(seen[0] > 0 && seen[1] > 0, "{seen:?}");
 }
 
-/// Otherwise the value would stay, and outlast a tombstone in the part that counts as compacted.
-#[test]
-fn a_value_that_a_replica_brings_back_is_compacted_again() {
-    live_in(1, |_, _| async {
-        let (node, copy) = Node::filled(true).await;
-        node.store.clean(wall_clock()).await;
-        flip(3, 500).await; // Offset 4 is there now.
-        assert!(!node.can_read(4).await);
-        node.repair(&copy).await;
-        assert!(read_all(&node.log, 1 << 20).await == copy.batches);
-        let node = node.restart().await;
-        node.store.clean(wall_clock()).await;
-        assert!(read_all(&node.log, 1 << 20).await == copy.without(3).batches);
-    });
+/// The first two segments.
+pub async fn first_segments() -> Vec<Vec<u8>> {
+    let second = FIRST.replace("00.log", "15.log");
+    vec![fs::read(Path::new(FIRST)).await.unwrap(), fs::read(Path::new(&second)).await.unwrap()]
 }
 
-/// Starts on a disk, repairs what is left to repair, and returns the first segment as it was found.
-fn start_on(image: &Image, source: &Replica) -> Vec<u8> {
+/// Starts on a disk, repairs what is left to repair, and returns the first two segments as they were found.
+pub fn start_on(image: &Image, source: &Replica) -> Vec<Vec<u8>> {
     let world = World::new(1);
     let machine = world.machine("node");
     let source = source.clone();
@@ -322,7 +334,7 @@ fn start_on(image: &Image, source: &Replica) -> Vec<u8> {
         let told = told.clone();
         async move {
             let node = Node::start(true).await;
-            told.set(fs::read(Path::new(FIRST)).await.unwrap());
+            told.set(first_segments().await);
             for offset in 0..15 {
                 node.can_read(offset).await;
             }
@@ -331,51 +343,4 @@ fn start_on(image: &Image, source: &Replica) -> Vec<u8> {
         }
     });
     found.take()
-}
-
-#[test]
-fn a_power_cut_at_any_step_leaves_the_old_or_the_mended_bytes() {
-    for is_substitute in [false, true] {
-        let world = World::new(3);
-        let control = world.control();
-        let machine = world.machine("node");
-        let told = Rc::new(Cell::new(None));
-        let tell = told.clone();
-        live_on(&world, machine, move || {
-            let control = control.clone();
-            let tell = tell.clone();
-            async move {
-                let (node, copy) = Node::filled(true).await;
-                let source = if is_substitute { copy.without(3) } else { copy };
-                spoil(Path::new(FIRST), 3_500, 2_000, |_| 0xff).await;
-                assert!(!node.can_read(3).await);
-                let old = fs::read(Path::new(FIRST)).await.unwrap();
-                control.record(machine);
-                node.repair(&source).await;
-                tell.set(Some((source, old, fs::read(Path::new(FIRST)).await.unwrap())));
-            }
-        });
-        let (source, old, mended) = told.take().unwrap();
-        let mut rng = Rng::new(3);
-        let mut seen = [0; 2];
-        let moments = world.recorded(machine);
-        drop(world);
-        for moment in moments {
-            for image in
-                endings(&moment, &mut rng).iter().step_by(if is_substitute { 3 } else { 1 })
-            {
-                let found = start_on(image, &source);
-                seen[usize::from(found == mended)] += 1;
-                let mut sectors = found.chunks(512).zip(old.chunks(512).zip(mended.chunks(512)));
-                // The simulator may stop a write at any byte.
-                let is_mixed = !is_substitute
-                    && sectors.all(|(it, (old, mended))| {
-                        let written = it.iter().zip(mended).take_while(|(a, b)| a == b).count();
-                        it[written..] == old[written..]
-                    });
-                assert!(found == old || found == mended || is_mixed);
-            }
-        }
-        assert!(seen[0] > 0 && seen[1] > 0, "{seen:?}");
-    }
 }

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::common::*;
-use crate::repair::{BATCH_BYTES, Node, Replica, spoil};
+use crate::repair::{BATCH_BYTES, FIRST, Node, Replica, spoil};
 use flowstone_runtime::{File, OpenOptions, fs, sleep, wall_clock};
 use flowstone_store::Log;
-use flowstone_types::{Offset, TombstoneState};
+use flowstone_types::Offset;
 
 const SECOND: &str = "/data/topic-0/00000000000000000015.log";
 const COUNT: u64 = 35;
@@ -36,7 +36,7 @@ async fn stops_at(log: &Log) -> i64 {
     next.0
 }
 
-/// The repair may hold a quarter of the segment, so it needs several steps.
+/// Damage of more than a quarter of the segment is not overwritten in place.
 async fn repair(node: &Node, from: &Replica) {
     sleep(Duration::from_secs(10)).await;
     node.log.repair(from, 4 * BATCH_BYTES).await;
@@ -160,21 +160,54 @@ fn indexes_of_offsets_that_another_segment_has_are_no_missing_segment() {
     });
 }
 
+/// Otherwise the log would start at the next segment, and the followers would delete their records too.
 #[test]
-fn a_lost_end_stays_if_a_deleted_key_could_return() {
-    for is_compacted in [true, false] {
+fn a_missing_oldest_segment_is_known_from_the_start_and_repaired() {
+    for start in [0, 7] {
         live_in(1, move |_, _| async move {
-            let (node, copy) = shortened(Some(5 * BATCH_BYTES), is_compacted).await;
-            assert_eq!(stops_at(&node.log).await, 20);
-            // The gap is in the last step.
-            repair(&node, &Replica { expired_below: Some(Offset(30)), ..copy.without(29) }).await;
-            let lacking = TombstoneState { expired_below: Some(Offset(32)), copying_from: None };
-            node.log.store_tombstone_state(lacking).await.unwrap();
+            let (node, copy) = Node::filled_with(COUNT, false).await;
+            node.log.advance_log_start(Offset(start)).await.unwrap();
+            let remove = async { fs::remove_file(Path::new(FIRST)).await.unwrap() };
+            let node = node.restart_after(remove).await.restart().await;
+            assert_eq!((node.log.log_start().0, node.damaged_offsets()), (start, vec![start]));
             repair(&node, &copy).await;
-            assert_eq!((node.damaged_offsets(), node.store.usage().repairs), (vec![20], 0));
-            assert_eq!(file_bytes(Path::new("/data/topic-0"), ".cleaned").await, 0);
+            let rest = &copy.batches[start as usize * BATCH_BYTES..];
+            assert!(read_all(&node.restart().await.log, 1).await == rest);
         });
     }
+}
+
+#[test]
+fn damage_at_the_log_start_is_repaired() {
+    for is_shortened in [true, false] {
+        live_in(1, move |_, _| async move {
+            let (node, copy) = Node::filled_with(COUNT, false).await;
+            node.log.advance_log_start(Offset(20)).await.unwrap();
+            let damage = async {
+                if is_shortened {
+                    shorten(Some(2 * BATCH_BYTES)).await;
+                } else {
+                    spoil(Path::new(SECOND), 4_096, 4_096, |_| 0).await;
+                }
+            };
+            let node = node.restart_after(damage).await;
+            assert_eq!(stops_at(&node.log).await, 20);
+            repair(&node, &copy).await;
+            assert!(read_all(&node.log, 1).await == copy.batches[20 * BATCH_BYTES..]);
+        });
+    }
+}
+
+#[test]
+fn a_start_that_reads_all_segments_keeps_the_indexes_that_show_a_loss() {
+    live_in(1, |_, _| async {
+        let (node, copy) = shortened(None, false).await;
+        let index = Path::new(FIRST).with_extension("index");
+        let node = node.restart_after(async { fs::remove_file(&index).await.unwrap() }).await;
+        assert_eq!(node.damaged_offsets(), [15]);
+        repair(&node, &copy).await;
+        assert!(read_all(&node.log, 1).await == copy.batches);
+    });
 }
 
 #[test]

@@ -109,7 +109,7 @@ schema! {
         answering_brokers: Vec<i32> [tag(extensions::ANSWERING_BROKERS)],
     }
 
-    /// A replica on a slow disk.
+    /// A replica on a slow disk, or with a damaged log.
     struct SlowReplica {
         /// The id of its topic.
         topic_id: Uuid,
@@ -117,6 +117,8 @@ schema! {
         partition_index: i32,
         /// The epoch in which it leads. -1 if it follows.
         leader_epoch: i32,
+        /// Whether its log is damaged. If it cannot leave the ISR, it still hands its leadership over.
+        is_damaged: bool [tag(0)],
     }
 
     /// A directory of [`AssignReplicasToDirsRequest`].

@@ -79,6 +79,24 @@ fn the_floor_is_kept() {
     assert_eq!([3, 2].map(|id| ask(&mut cluster, t, id, FOLLOWS, true)), [false, true]);
 }
 
+#[test]
+fn a_damaged_leader_hands_over_even_if_the_isr_needs_it() {
+    for (min_isr, leaves, isr) in [("2", true, vec![2, 3]), ("3", false, vec![1, 2, 3])] {
+        let (mut cluster, topic_id) = three();
+        cluster.configure("t", "min.insync.replicas", min_isr);
+        let request = AssignReplicasToDirsRequest {
+            broker_id: 1,
+            broker_epoch: cluster.epoch(1),
+            answering_brokers: vec![1, 2, 3],
+            leave: vec![SlowReplica { topic_id, is_damaged: true, ..Default::default() }],
+            ..Default::default()
+        };
+        let granted = cluster.try_decide(|active| active.relieve_slow_disks(&request)).unwrap();
+        assert_eq!(granted, [leaves]);
+        assert_eq!(cluster.led(topic_id, 0), (2, isr, vec![]));
+    }
+}
+
 /// Broker 1 leads two replicas in two racks. Returns after how many seconds of reports `broker` may leave, within a minute.
 fn leaves_after(broker: i32, change: impl Fn(&mut Cluster, Uuid, u64)) -> Option<u64> {
     let (mut cluster, _) = three_with(|it| it.rack = Some(it.broker_id.to_string()));

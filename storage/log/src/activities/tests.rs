@@ -31,7 +31,7 @@ fn commits_go_on_beside_readers_retention_compaction_and_moves() {
 }
 
 /// What the store's tasks wait for, each activity inside of the one before.
-const TASKS: [&[Activity]; 15] = [
+const TASKS: [&[Activity]; 16] = [
     &[Commit, Allocate, Write],
     &[Commit, Flush],
     &[Allocate],
@@ -41,6 +41,7 @@ const TASKS: [&[Activity]; 15] = [
     &[Pass, Read],
     &[Pass, Tombstones],
     &[Pass, PassStep, Swap],
+    &[Repair, Read],
     &[Repair, PassStep, Swap],
     &[Suspend, Allocate, Write],
     &[Suspend, Flush],

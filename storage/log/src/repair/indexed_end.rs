@@ -3,10 +3,8 @@
 //! A gap between two segments shows no loss, because compaction leaves gaps, also in the logs that are copied from a compacted one.
 //! But a segment's indexes are written after its batches are flushed, and name only those batches.
 
-use core::cmp::Ordering;
 use core::ops::Range;
 
-use flowstone_batch::BatchHeader;
 use flowstone_types::Offset;
 
 use crate::index::{OffsetIndex, TimeIndex, TimestampOffset};
@@ -37,18 +35,5 @@ impl IndexedEnd {
     pub fn shows_loss(&self, bytes: u64, gap: &Range<Offset>) -> bool {
         gap.contains(&self.offset) && self.position >= bytes
             || self.largest.is_some_and(|it| gap.contains(&it.offset))
-    }
-
-    /// Whether the indexes agree with this batch at `position`. A later batch than the last indexed one has begun within
-    /// `index.interval.bytes`, or it would be indexed too.
-    pub(super) fn agrees(&self, header: &BatchHeader, position: u64, interval_bytes: u32) -> bool {
-        match header.last_offset().cmp(&self.offset) {
-            Ordering::Less => position < self.position,
-            Ordering::Equal => position == self.position,
-            Ordering::Greater => {
-                let unindexed = self.position..=self.position + u64::from(interval_bytes);
-                header.base_offset > self.offset && unindexed.contains(&position)
-            }
-        }
     }
 }

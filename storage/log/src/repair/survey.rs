@@ -100,7 +100,7 @@ impl Survey {
     fn pass_hole(&mut self, bytes: Bytes, next: Offset, is_readable: bool) -> Surveyed {
         let position = self.position;
         let offsets = self.next..next;
-        let hole = Hole { position, bytes, offsets, is_readable, lost_end: None };
+        let hole = Hole { position, bytes, offsets, is_readable };
         self.position = hole.end();
         self.next = next;
         Surveyed::Hole(hole)

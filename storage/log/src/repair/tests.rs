@@ -1,5 +1,5 @@
 use flowstone_batch::{BatchBuilder, BatchHeader};
-use flowstone_types::{LeaderEpoch, ProducerId, Timestamp, TombstoneState};
+use flowstone_types::{LeaderEpoch, NodeId, Timestamp};
 
 use super::*;
 use crate::compaction::Span;
@@ -8,12 +8,6 @@ use crate::{Active, Epochs};
 const BYTES_MAX: usize = 4_000;
 const END: Offset = Offset(24);
 const ALL: [i64; 7] = [10, 12, 14, 16, 18, 20, 22];
-const COMPACTED: OwnLog = OwnLog {
-    is_compacted: true,
-    tombstones: TombstoneState { expired_below: Some(Offset(10)), copying_from: None },
-    durable_end: Offset(50),
-    index_interval_bytes: 200,
-};
 
 fn filled(mut builder: BatchBuilder, value: &[u8]) -> Vec<u8> {
     for _ in 0..2 {
@@ -75,7 +69,13 @@ fn flipped(bases: &[i64], index: usize) -> Vec<u8> {
 }
 
 fn response(records: Vec<u8>) -> Fetched {
-    Fetched { records: records.into(), high_watermark: Offset(40), expired_below: Some(Offset(0)) }
+    let expired_below = Some(Offset(0));
+    Fetched {
+        records: records.into(),
+        high_watermark: Offset(40),
+        expired_below,
+        tells_expiry: true,
+    }
 }
 
 /// Asks a replica that has these batches.
@@ -83,19 +83,19 @@ fn from(bases: &[i64]) -> impl Fn(Offset) -> Fetched {
     |offset| response(batches_at(&bases[bases.partition_point(|base| *base + 1 < offset.0)..]))
 }
 
-fn judge(hole: &Hole, own: &OwnLog, fetch: impl Fn(Offset) -> Fetched) -> Result<Mend, Unfit> {
+fn judge(hole: &Hole, fetch: impl Fn(Offset) -> Fetched) -> Result<Option<Bytes>, Unfit> {
     let mut stand_in = StandIn::new(hole, BYTES_MAX);
     while let Some(offset) = stand_in.wanted() {
         stand_in.add(&fetch(offset), &epochs())?;
     }
-    stand_in.verdict(own)
+    Ok(stand_in.exact_bytes())
 }
 
 /// The file after a repair from a replica with these batches, which tells nothing of its tombstones.
 fn restored(mut file: Vec<u8>, bases: &[i64]) -> Vec<u8> {
     for hole in survey(&file, &epochs(), BYTES_MAX).unwrap() {
         let fetch = |offset| Fetched { expired_below: None, ..from(bases)(offset) };
-        let Ok(Mend::Restore(bytes)) = judge(&hole, &COMPACTED, fetch) else { panic!("{hole:?}") };
+        let Ok(Some(bytes)) = judge(&hole, fetch) else { panic!("{hole:?}") };
         file[hole.position as usize..hole.end() as usize].copy_from_slice(&bytes);
     }
     file
@@ -128,10 +128,11 @@ fn lost_bytes_are_restored_wherever_they_begin_and_end() {
 }
 
 #[test]
-fn a_compacted_segment_is_restored_from_a_replica_with_the_same_batches() {
+fn a_compacted_segment_is_restored_from_a_replica_that_still_has_its_batches() {
     let bases = [10, 14, 18, 22];
     for index in 0..4 {
         assert_eq!(restored(flipped(&bases, index), &bases), batches_at(&bases));
+        assert_eq!(restored(flipped(&bases, index), &ALL), batches_at(&bases));
     }
     // Offset 18 has become 14. Either batch could be the damaged one, so both are fetched.
     let mut file = batches_at(&bases);
@@ -160,56 +161,96 @@ fn replicas_with_damage_of_their_own_fill_one_hole_together() {
     assert_eq!(add(flipped(&ALL[2..], 0)), Err(Unfit::NoBatch(Offset(14))));
     assert_eq!(add(batches_at(&ALL[2..])[..batch_bytes() + 80].to_vec()), Ok(()));
     assert_eq!(add(batches_at(&ALL[3..])), Ok(()));
-    assert_eq!(stand_in.verdict(&COMPACTED), Ok(Mend::Restore(batches_at(&ALL[1..4]).into())));
+    assert_eq!(stand_in.exact_bytes(), Some(batches_at(&ALL[1..4]).into()));
 }
 
 #[test]
 fn batches_of_another_history_are_refused() {
     let hole = only_hole(&flipped(&ALL, 2));
-    let own = OwnLog { is_compacted: false, ..COMPACTED };
     let of_epoch_4 = builder(14).leader_epoch(LeaderEpoch(4));
-    for (records, unfit) in [
-        (vec![], Unfit::NoBatch(Offset(14))),
-        (batches_at(&[13]), Unfit::Offsets(Offset(13))),
-        (batches_at(&[15]), Unfit::Offsets(Offset(15))),
-        (filled(of_epoch_4, &[14; 20]), Unfit::Epoch(Offset(14))),
-        (filled(builder(14), &[14; 21]), Unfit::Differs),
-        (batches_at(&[16]), Unfit::Differs),
-        (filled(builder(14), &[14; BYTES_MAX]), Unfit::TooLarge(BYTES_MAX)),
+    for (records, expected) in [
+        (vec![], Err(Unfit::NoBatch(Offset(14)))),
+        (batches_at(&[13]), Err(Unfit::Offsets(Offset(13)))),
+        (batches_at(&[15]), Err(Unfit::Offsets(Offset(15)))),
+        (filled(of_epoch_4, &[14; 20]), Err(Unfit::Epoch(Offset(14)))),
+        (filled(builder(14), &[14; 21]), Ok(None)),
+        (batches_at(&[16]), Ok(None)),
     ] {
-        assert_eq!(judge(&hole, &own, |_| response(records.clone())), Err(unfit));
+        assert_eq!(judge(&hole, |_| response(records.clone())), expected);
     }
-}
-
-#[test]
-fn other_records_stand_in_only_if_no_deleted_key_can_return() {
-    let hole = only_hole(&flipped(&ALL, 2));
-    let check = |own: OwnLog, expired_below: Option<i64>| {
-        let expired_below = expired_below.map(Offset);
-        judge(&hole, &own, |offset| Fetched { expired_below, ..from(&[12, 18])(offset) })
-    };
-    let lacking = |below: Option<i64>| OwnLog {
-        tombstones: TombstoneState { expired_below: below.map(Offset), copying_from: None },
-        ..COMPACTED
-    };
-    let without = Mend::Substitute { batches: Bytes::new(), compacted_below: Offset(40) };
-    assert_eq!(check(lacking(Some(14)), Some(14)), Ok(without));
-    for below in [Some(15), None] {
-        assert_eq!(check(COMPACTED, below), Err(Unfit::MayRevive));
-        assert_eq!(check(lacking(below), Some(0)), Err(Unfit::MayRevive));
-    }
-    assert_eq!(check(OwnLog { durable_end: Offset(39), ..COMPACTED }, Some(0)), Err(Unfit::Ahead));
 }
 
 /// This log has removed the batch at 12, and the source has removed the one at 14.
 #[test]
 fn the_same_size_does_not_show_the_same_records() {
     let hole = only_hole(&flipped(&[10, 14, 16, 18, 20, 22], 1));
-    let fetch = |offset| Fetched { expired_below: None, ..from(&[12, 16])(offset) };
-    assert_eq!(judge(&hole, &COMPACTED, fetch), Err(Unfit::MayRevive));
-    let in_transaction = builder(12).producer(ProducerId(1), 0, 0).transactional();
-    let records = [filled(in_transaction, b"aborted"), batches_at(&[14])].concat();
-    assert_eq!(judge(&hole, &COMPACTED, |_| response(records.clone())), Err(Unfit::MayBeAborted));
+    assert_eq!(judge(&hole, from(&[12, 16])), Ok(None));
+}
+
+/// One response for a copy: the broker, its batches, and the offset below which it has removed tombstones.
+type Step = (i32, &'static [i64], Option<i64>);
+
+/// Copies the segment of a compacted log. Returns the offset below which the copy may lack tombstones.
+fn copy(scope: Scope, steps: &[Step], is_late: bool) -> Result<Option<i64>, Unfit> {
+    let mut copy = LogCopy::new(scope, true);
+    copy.begin_segment(Offset(10)..END);
+    if is_late {
+        copy.note_late();
+    }
+    for (broker, bases, expired_below) in steps {
+        let expired_below = expired_below.map(Offset);
+        let fetched = Fetched { expired_below, tells_expiry: false, ..response(batches_at(bases)) };
+        copy.add(Source::Broker(NodeId(*broker)), &fetched, &epochs())?;
+    }
+    assert_eq!(copy.wanted(), None);
+    Ok(copy.expired_below.map(|it| it.0))
+}
+
+/// The second response lacks the offsets 14 to 19.
+#[test]
+fn a_copy_skips_a_tombstone_only_if_it_lacks_the_deleted_records() {
+    let refused = Err(Unfit::MayRevive(Offset(14)));
+    for (first, (broker, second), expected) in [
+        (Some(0), (2, Some(14)), Ok(Some(0))),
+        (Some(0), (2, Some(15)), refused),
+        (Some(18), (2, Some(18)), Ok(Some(18))),
+        (Some(20), (2, Some(30)), Ok(Some(20))),
+        (Some(18), (1, Some(19)), refused), // It has compacted again meanwhile.
+        (Some(20), (2, None), Ok(None)),
+        (Some(18), (2, None), refused),
+        (Some(18), (1, None), refused),
+        (None, (1, None), Ok(None)),
+        (None, (2, None), refused),
+        (None, (1, Some(15)), refused),
+    ] {
+        let steps: [Step; 2] = [(1, &[10, 12], first), (broker, &[20, 22], second)];
+        assert_eq!(copy(Scope::Log, &steps, false), expected, "{steps:?}");
+    }
+    let of_kafka: [Step; 2] = [(1, &[10, 12], None), (1, &[20, 22], None)];
+    assert_eq!(copy(Scope::Log, &of_kafka, true), refused);
+}
+
+#[test]
+fn a_copy_of_one_segment_skips_no_tombstone() {
+    let steps: [Step; 1] = [(1, &[12, 24], Some(11))];
+    assert_eq!(copy(Scope::Segment, &steps, false), Err(Unfit::MayRevive(Offset(10))));
+    assert_eq!(copy(Scope::Log, &steps, false), Ok(Some(11)));
+}
+
+#[test]
+fn a_copy_takes_only_batches_of_its_segment_and_its_history() {
+    let add = |records| {
+        let mut copy = LogCopy::new(Scope::Segment, false);
+        copy.begin_segment(Offset(10)..END);
+        assert!(copy.skip_deleted(Offset(13)));
+        copy.add(Source::Own, &response(records), &epochs()).map(|taken| taken.len())
+    };
+    assert_eq!(add(batches_at(&[12, 14, 14])), Ok(2));
+    assert_eq!(add(batches_at(&[10])), Err(Unfit::Offsets(Offset(10))));
+    assert_eq!(add(batches_at(&[23])), Err(Unfit::Offsets(Offset(23))));
+    assert_eq!(add(flipped(&[12], 0)), Err(Unfit::NoBatch(Offset(13))));
+    let of_epoch_4 = builder(12).leader_epoch(LeaderEpoch(4));
+    assert_eq!(add(filled(of_epoch_4, b"")), Err(Unfit::Epoch(Offset(12))));
 }
 
 /// The indexes of a segment from offset 10 with these batches.
@@ -217,7 +258,7 @@ fn indexed(bases: &[i64]) -> IndexedEnd {
     let mut segment = Active::new(Offset(10), Timestamp(0));
     for base in bases {
         let header = BatchHeader::parse(&batches_at(&[*base])).unwrap();
-        segment.push(&header, COMPACTED.index_interval_bytes);
+        segment.push(&header, 200);
     }
     let (_, index, times) = segment.seal(Timestamp(0));
     IndexedEnd::decode(Offset(10), &index.encode(), &times.encode())
@@ -236,22 +277,6 @@ fn only_an_index_that_names_a_batch_of_the_gap_shows_a_loss() {
     assert!(!damaged.shows_loss(3 * batch_bytes() as u64, &(Offset(16)..END)));
 }
 
-/// The log may have been compacted by Apache Kafka, which leaves no record of the tombstones that it has removed.
-#[test]
-fn a_log_that_is_not_compacted_takes_only_the_lost_end_that_it_has_indexed() {
-    let own = OwnLog { is_compacted: false, tombstones: TombstoneState::default(), ..COMPACTED };
-    let check = |had: &[i64], replica: &[i64]| {
-        let hole = Hole::lost_end(batch_bytes() as u64, Offset(12)..END, indexed(had));
-        judge(&hole, &own, from(replica))
-    };
-    let batches = batches_at(&ALL[1..]).into();
-    assert_eq!(check(&ALL, &ALL), Ok(Mend::Substitute { batches, compacted_below: Offset(0) }));
-    assert_eq!(check(&ALL, &[12, 14, 16, 18, 20, 24]), Err(Unfit::Differs));
-    for had in [&[10, 14, 16, 18, 20, 22][..], &[10, 12, 14], &[10, 22]] {
-        assert_eq!(check(had, &ALL), Err(Unfit::Differs), "{had:?}");
-    }
-}
-
 #[test]
 fn a_wrong_checkpoint_of_the_epochs_changes_no_batch() {
     let file = batches_at(&ALL);
@@ -262,7 +287,7 @@ fn a_wrong_checkpoint_of_the_epochs_changes_no_batch() {
     let mut stand_in = StandIn::new(&hole, BYTES_MAX);
     assert_eq!(stand_in.add(&from(&ALL)(Offset(14)), &wrong), Ok(()));
     assert!(hole.is_readable);
-    assert_eq!(stand_in.verdict(&COMPACTED), Ok(Mend::Restore(hole.bytes.clone())));
+    assert_eq!(stand_in.exact_bytes(), Some(hole.bytes.clone()));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use flowstone_log::journal::{
     Content, FRAME_HEAD_BYTES, Frame, Place, checksum, frame_len, seal_frame, seal_marked_frame,
 };
 use flowstone_log::{
-    Active, CutEnd, End, Epochs, MetaProperties, OffsetIndex, ProducerState, Scanner, Step,
+    Active, CutEnd, End, Epochs, MetaProperties, OffsetIndex, OnDisk, ProducerState, Scanner, Step,
     TimeIndex, Wanted, cut, decode_clean_shutdown, decode_offsets, decode_partition_metadata,
     encode_clean_shutdown, encode_offsets, encode_partition_metadata, names, recovery,
 };
@@ -77,7 +77,8 @@ pub(crate) fn segment(data: &[u8]) {
 
 /// What a reader is given are whole batches, right ones where that is asked.
 fn served(window: &[u8], wanted: Wanted, segment: Option<&Range<Offset>>) {
-    let cut = cut(window, wanted, segment);
+    let on_disk = segment.map(|it| OnDisk { offsets: it.clone(), bytes: window.len() as u64 });
+    let cut = cut(window, wanted, on_disk.as_ref());
     let bytes = &window[cut.range.clone()];
     let mut count = 0;
     let mut next = segment.map(|segment| segment.start);

@@ -30,7 +30,7 @@ use std::time::Duration;
 use tracing::warn;
 
 /// How often the report of a slow disk is repeated.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
+pub(super) const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// What the operator is told of leaders that do not step down.
 const STAYS: &str = "leaders stay on a slow disk, because producers with acks=0 would lose records. To move them anyway, run `flowstone cluster drain`";
 
@@ -72,14 +72,14 @@ impl Speeds {
 
 /// The brokers that share partitions with a slow disk.
 #[derive(Default)]
-struct Peers {
+pub(super) struct Peers {
     probes: BTreeMap<NodeId, Probe>,
     /// Those that have answered the last probe in time.
     answering: Vec<i32>,
 }
 
 impl Peers {
-    async fn probe(&mut self, shard: &Shard, replicas: &[SlowReplica], timing: Timing) {
+    pub(super) async fn probe(&mut self, shard: &Shard, replicas: &[SlowReplica], timing: Timing) {
         let image = shard.view.image();
         let began = now();
         let partitions = replicas.iter().filter_map(|it| image.topics.partition(it.id()));
@@ -101,6 +101,18 @@ impl Peers {
 /// Whether a replica has left its ISR because `directory` is slow, and the ISR keeps its floor without it. Once a write hangs for
 /// `replica.lag.time.max.ms`, `min.insync.replicas` are enough: an idle replica would join, and stop the next producer.
 pub fn stays_out(shard: &Shard, id: PartitionId, directory: Uuid) -> bool {
+    let mut dirs = shard.node.dirs.iter();
+    let Some(dir) = dirs.find(|dir| dir.directory_id() == directory && dir.is_slow()) else {
+        return false;
+    };
+    let hangs =
+        dir.oldest_write_age() >= millis(shard.node.config.settings.replica_lag_time_ms_max);
+    is_out_above_floor(shard, id, hangs)
+}
+
+/// Whether a replica is in the lost directory, and its ISR keeps the floor without it. If its disk `hangs`, that floor is
+/// `min.insync.replicas`.
+pub(super) fn is_out_above_floor(shard: &Shard, id: PartitionId, hangs: bool) -> bool {
     let me = shard.node.id;
     let image = shard.view.image();
     let (Some(told), Ok(settings)) = (image.topics.partition(id), shard.view.settings(id.topic))
@@ -109,12 +121,6 @@ pub fn stays_out(shard: &Shard, id: PartitionId, directory: Uuid) -> bool {
     };
     let rack = |node: &NodeId| image.rack(*node);
     let min_isr = usize::try_from(settings.min_insync_replicas).unwrap_or(1);
-    let mut dirs = shard.node.dirs.iter();
-    let Some(dir) = dirs.find(|dir| dir.directory_id() == directory && dir.is_slow()) else {
-        return false;
-    };
-    let hangs =
-        dir.oldest_write_age() >= millis(shard.node.config.settings.replica_lag_time_ms_max);
     let isr = told.isr.iter().map(rack);
     told.replicas.iter().zip(&*told.directories).any(|place| place == (&me, &LOST_DIRECTORY))
         && (floor::is_kept(isr.clone().chain([rack(&me)]), isr, min_isr)
@@ -128,13 +134,14 @@ pub(super) async fn report(broker: Rc<Broker>, speeds: Rc<Speeds>) {
     let mut peers = Peers::default();
     while broker.life.stage() < Stage::Stopping {
         let worsened = speeds.worsened.notified();
-        unanswered = leave(&broker, &peers, unanswered).await;
+        let patience = || in_force(&broker.view).map_or(Duration::ZERO, Timing::interval);
+        unanswered = leave(&broker, &peers, unanswered, patience()).await;
         let has_doubts =
             speeds.has_old_metadata.get() || !speeds.at_least(DiskSpeed::Doubtful).is_empty();
         if has_doubts && broker.view.image().metadata_version().has_directories() {
             let granted = ask_who_may_leave(&broker, &mut peers, &speeds).await;
             if unanswered.is_empty() {
-                unanswered = leave(&broker, &peers, granted).await;
+                unanswered = leave(&broker, &peers, granted, patience()).await;
             }
         }
         let is_over = !has_doubts && unanswered.is_empty();
@@ -180,7 +187,7 @@ async fn ask_who_may_leave(
     granted(replicas, results)
 }
 
-fn granted(replicas: Vec<SlowReplica>, results: Vec<bool>) -> Vec<SlowReplica> {
+pub(super) fn granted(replicas: Vec<SlowReplica>, results: Vec<bool>) -> Vec<SlowReplica> {
     replicas
         .into_iter()
         .zip(results)
@@ -226,10 +233,15 @@ fn in_sync_on(shard: &Shard, directories: &[Uuid], all_leaders: bool) -> Vec<Slo
     open.chain(unopened).map(replica).collect()
 }
 
-/// Has replicas leave their ISRs. Returns the leaders for which the outcome is unknown.
-async fn leave(broker: &Rc<Broker>, peers: &Peers, replicas: Vec<SlowReplica>) -> Vec<SlowReplica> {
+/// Has replicas leave their ISRs. Leaders wait for their followers up to `patience`. Returns the leaders for which the outcome is unknown.
+pub(super) async fn leave(
+    broker: &Rc<Broker>,
+    peers: &Peers,
+    replicas: Vec<SlowReplica>,
+    patience: Duration,
+) -> Vec<SlowReplica> {
     let leads = |replica: &SlowReplica| replica.leader_epoch != LeaderEpoch::NONE.0;
-    let until = now().after(in_force(&broker.view).map_or(Duration::ZERO, Timing::interval));
+    let until = now().after(patience);
     let prepare = move |owner: &Rc<Broker>, id, replica: SlowReplica| {
         let partition = owner.replicas.find(id);
         let epoch = LeaderEpoch(replica.leader_epoch);
@@ -263,7 +275,7 @@ async fn leave(broker: &Rc<Broker>, peers: &Peers, replicas: Vec<SlowReplica>) -
         .filter(|it| leads(it))
         .map(|it| (it.id(), LeaderEpoch(it.leader_epoch)))
         .collect();
-    if !left.is_empty() {
+    if left.iter().any(|it| !it.is_damaged) {
         add(&broker.replicas.work.stalls.slow_removals, left.len() as u64);
         warn!(
             replicas = left.len(),
@@ -282,7 +294,7 @@ async fn leave(broker: &Rc<Broker>, peers: &Peers, replicas: Vec<SlowReplica>) -
 }
 
 /// There are no results if the request has failed.
-async fn ask(
+pub(super) async fn ask(
     broker: &Rc<Broker>,
     peers: &Peers,
     mut request: AssignReplicasToDirsRequest,

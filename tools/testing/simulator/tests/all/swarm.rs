@@ -433,6 +433,10 @@ histories! {
         "one-node short-timeouts plain acks-all; +0 damage-batch leader plain 1",
     a_damaged_batch_of_a_follower_is_reported:
         "one-controller short-timeouts plain acks-all; +0 damage-batch follower plain 1",
+    a_lost_segment_of_a_compacted_topic_revives_nothing:
+        "one-controller short-timeouts compacted transactions; +3000 lose-segment leader compacted 3000; +0 damage-header follower compacted 1",
+    a_lost_segment_and_a_damaged_transaction_index_keep_records_aborted:
+        "one-controller short-timeouts plain transactions; +0 lose-segment follower plain 1; +0 damage-txnindex leader plain 1",
     retention_goes_on_behind_a_lost_object:
         "one-node short-timeouts tiered acks-all; +1000 lose-object leader tiered 1",
 }

@@ -323,6 +323,6 @@ fn a_broker_reports_the_damage_that_compaction_has_found() {
         cluster.until("it reports it", async |it| reported(it).await.is_some()).await;
         let symptom = reported(&cluster).await.unwrap();
         assert_eq!(symptom.subject, "t-0 on broker 4");
-        assert!(symptom.text.ends_with(DAMAGED), "{}", symptom.text);
+        assert!(symptom.text.contains(DAMAGED), "{}", symptom.text);
     });
 }
