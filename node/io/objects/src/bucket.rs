@@ -98,7 +98,29 @@ impl Bucket {
         body: Bytes,
         cuts: &mut Cuts<'_>,
     ) -> Result<Outcome, ObjectError> {
-        let mut exchange = self.exchange(key, action, self.limits.retries);
+        self.perform_as(&mut self.exchange(key, action, self.limits.retries), body, cuts).await
+    }
+
+    /// Writes a framed object. The outer error is that of a server which is too busy to look at the request.
+    pub(crate) async fn try_framed(
+        &self,
+        key: &str,
+        length: u64,
+        body: Bytes,
+    ) -> Result<Result<Outcome, ObjectError>, ObjectError> {
+        let mut exchange = self.exchange(key, Action::Framed(length), self.limits.retries);
+        match self.perform_as(&mut exchange, body, &mut Cuts::default()).await {
+            Err(busy @ ObjectError::Unavailable(_)) if exchange.has_met_busy_server => Err(busy),
+            written => Ok(written),
+        }
+    }
+
+    async fn perform_as(
+        &self,
+        exchange: &mut Exchange<'_>,
+        body: Bytes,
+        cuts: &mut Cuts<'_>,
+    ) -> Result<Outcome, ObjectError> {
         let attempt = async |exchange: &mut Exchange<'_>, credentials: &Credentials| {
             let Signed { method, target, headers } = exchange.request(credentials, wall_clock());
             let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, &**value)).collect();
@@ -107,8 +129,8 @@ impl Bucket {
             let response = self.server.send(&request, body).await;
             Ok::<_, ObjectError>(self.take(exchange, credentials, response, cuts).await)
         };
-        let outcome = self.in_time(Box::pin(self.repeat(&mut exchange, attempt))).await;
-        outcome.ok_or_else(|| self.late(&exchange))??
+        let outcome = self.in_time(Box::pin(self.repeat(exchange, attempt))).await;
+        outcome.ok_or_else(|| self.late(exchange))??
     }
 
     /// Completes an upload of `length` bytes. `body` lists its parts.

@@ -256,6 +256,24 @@ fn a_server_without_trailing_checksums_gets_plain_streams() {
 }
 
 #[test]
+fn a_busy_server_gets_no_upload_without_a_checksum() {
+    with_bucket(KEYS, async |store, bucket| {
+        let refuse_trailers = |fault: Fault| {
+            bucket.on_request(move |it| {
+                it.values.contains_key("x-amz-trailer").then(|| fault.clone())
+            });
+        };
+        refuse_trailers(Fault::error(503, "SlowDown"));
+        assert!(matches!(stream(&store, "a", 10).await, Err(Unavailable(_))));
+        assert_eq!(bucket.objects.borrow().len(), 0);
+        bucket.on_request(|_| None);
+        stream(&store, "a", 10).await.unwrap();
+        refuse_trailers(Fault::error(403, "AccessDenied"));
+        assert!(matches!(stream(&store, "b", 10).await, Err(Refused(_))), "it has a trailer");
+    });
+}
+
+#[test]
 fn a_failing_bucket_is_neither_empty_nor_waited_for() {
     with_bucket(KEYS, async |store, bucket| {
         bucket.on_request(|_| Some(Fault::Delay(1000 * SECOND)));

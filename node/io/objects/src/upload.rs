@@ -94,9 +94,10 @@ impl Bucket {
         self.put(&key, Bytes::from_static(b"-"), true).await?;
         let length = content.len() as u64;
         let body = Framing::new(length).frame(content.clone()).concat();
-        let written = self.perform(&key, Action::Framed(length), body.into()).await;
+        let written = self.try_framed(&key, length, body.into()).await;
         let read = self.perform(&key, Action::Get(None), Bytes::new()).await;
         drop(self.perform(&key, Action::Delete, Bytes::new()).await);
+        let written = written?;
         let takes = read? == Outcome::Object(content);
         if !takes && until == Instant::default() {
             let why = written

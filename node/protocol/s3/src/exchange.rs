@@ -144,6 +144,8 @@ pub struct Exchange<'a> {
     /// The skew with which the last request was signed.
     skew_ms: i64,
     has_renewed: bool,
+    /// Whether the server has answered that it is busy. That says nothing about the request.
+    pub has_met_busy_server: bool,
 }
 
 impl<'a> Exchange<'a> {
@@ -177,6 +179,7 @@ impl<'a> Exchange<'a> {
             has_checksum,
             skew_ms: 0,
             has_renewed: false,
+            has_met_busy_server: false,
         }
     }
 
@@ -391,6 +394,7 @@ impl<'a> Exchange<'a> {
     fn refused(&mut self, head: &Head, code: &str, now: Timestamp) -> Next {
         let status = head.status;
         let why = format!("HTTP status {status} {code}{}", self.bucket.names.advice(status, code));
+        self.has_met_busy_server |= matches!(status, 429 | 503);
         if let Some(first_pause) = self.retries.first_pause_after(status, code) {
             return self.failed(&why, first_pause);
         }
