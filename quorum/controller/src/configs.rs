@@ -7,7 +7,7 @@ use crate::error::{ApiError, ErrorKind};
 use crate::min_isr::{check_min_isr, clear_elr_for_config_change};
 use crate::mirror::check_mirror;
 use crate::registry::check_owner;
-use crate::repaired::REPAIR_PENDING_KEY;
+use crate::state_keys::is_state_key;
 use crate::tiered::check_tiering;
 use crate::undelete::check_undelete_time;
 use crate::{Decision, repeated};
@@ -85,8 +85,8 @@ pub fn alter_configs(
     })
 }
 
-/// Replaces all configs of a resource (AlterConfigs, deprecated by KIP-339). A request that leaves out their keys neither
-/// confirms a repair nor ends a drain.
+/// Replaces all configs of a resource (AlterConfigs, deprecated by KIP-339). Flowstone's own state stays, unless the
+/// request gives it a value.
 pub fn replace_configs(
     image: &Image,
     requests: &[(ConfigResource, NewConfigs)],
@@ -98,7 +98,7 @@ pub fn replace_configs(
         check_changes(configs.iter().map(|(key, value)| (key, value.is_none())))?;
         let mut after: BTreeMap<String, Option<String>> = configs.iter().cloned().collect();
         for key in image.configs.get(resource).iter().flat_map(|configs| configs.keys()) {
-            if ![REPAIR_PENDING_KEY, Image::DRAINED].contains(&key.as_str()) {
+            if !is_state_key(key) {
                 after.entry(key.clone()).or_insert(None);
             }
         }

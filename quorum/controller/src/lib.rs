@@ -41,6 +41,7 @@ mod repaired;
 mod scram;
 mod sessions;
 mod slow_disks;
+mod state_keys;
 mod tiered;
 mod topics;
 mod transactions;
@@ -85,6 +86,7 @@ pub use scram::{
     alter_user_scram_credentials, describe_user_scram_credentials,
 };
 pub use sessions::{ConnectedBroker, ConnectionId, Silence, neighbours};
+pub use state_keys::{describe_state_as_defaults, keep_state};
 pub use tiered::{Restore, restore_topic};
 pub use topics::{
     CreatedTopic, DeletedTopic, NewTopic, TopicChoice, TopicDefaults, create_topics,

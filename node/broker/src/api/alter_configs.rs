@@ -47,7 +47,7 @@ impl Resource for AlterConfigsResource {
         (self.resource_type, &self.resource_name)
     }
 
-    fn changes(&self) -> Result<NewConfigs, Refusal> {
+    fn changes(&self, _: bool) -> Result<NewConfigs, Refusal> {
         let config = |config: &AlterableConfig| {
             (config.name.to_string(), config.value.as_ref().map(ToString::to_string))
         };

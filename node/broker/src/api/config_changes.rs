@@ -1,6 +1,6 @@
 //! What AlterConfigs and IncrementalAlterConfigs have in common.
 
-use super::config_resource::{self, changed_resource, is_broker};
+use super::config_resource::{self, changed_resource, is_broker, manages_state};
 use super::handler::{Asks, Call, Questions, foresee};
 use crate::cluster::controller_calls::decide;
 use crate::network::tls_renewal;
@@ -38,8 +38,8 @@ pub trait Resource: 'static {
 
     /// The type and the name of the resource.
     fn named(&self) -> (i8, &str);
-    /// Reads the changes.
-    fn changes(&self) -> Result<Self::Changes, Refusal>;
+    /// Reads the changes. Only a client that `manages_state` deletes Flowstone's own state.
+    fn changes(&self, manages_state: bool) -> Result<Self::Changes, Refusal>;
     /// The configs after the changes, and the keys that the changes touch.
     fn after(before: Overrides, changes: &Self::Changes) -> (Overrides, BTreeSet<String>);
     /// The keys in the request.
@@ -126,7 +126,8 @@ async fn read<R: Resource>(
         let addressee = name.parse().ok().filter(|_| is_drain).map_or(me, flowstone_types::NodeId);
         let mut asked = config_resource::check(permissions, AclOperation::AlterConfigs, kind, name)
             .and_then(|()| {
-                Ok((changed_resource(addressee, sender, kind, name)?, resource.changes()?))
+                let changed = changed_resource(addressee, sender, kind, name)?;
+                Ok((changed, resource.changes(manages_state(client))?))
             });
         if let Ok((resource, changes)) = &asked
             && sender != Sender::Broker

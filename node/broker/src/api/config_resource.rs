@@ -2,9 +2,11 @@
 
 use flowstone_access::Question;
 use flowstone_base::refusal::Refusal;
+use flowstone_client::{COMMAND_CLIENT_ID, MIRROR_CLIENT_ID};
 use flowstone_controller::Sender;
 use flowstone_metadata::{ConfigResource, ResourceKind};
 use flowstone_security::permissions::Permissions;
+use flowstone_shard::connections::client::Client;
 use flowstone_types::{AclOperation, AclResource, NodeId};
 use flowstone_wire::ErrorCode;
 
@@ -100,6 +102,11 @@ fn resource(
         }
     }
     Ok(ConfigResource { kind, name: name.to_owned() })
+}
+
+/// Whether this client is the command `flowstone`, for which Flowstone's own state is an ordinary config. That is no permission.
+pub fn manages_state(client: &Client) -> bool {
+    matches!(client.id.as_deref(), Some(COMMAND_CLIENT_ID | MIRROR_CLIENT_ID))
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! DescribeConfigs (key 32): configs with their sources, synonyms, types and documentation.
 
-use super::config_resource::{self, own_resource};
+use super::config_resource::{self, manages_state, own_resource};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use flowstone_base::cluster_view::ClusterView;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::{Described, Overrides};
+use flowstone_controller::describe_state_as_defaults;
 use flowstone_metadata::{ConfigResource, ResourceKind};
 use flowstone_runtime::yield_now;
 use flowstone_security::permissions::Permissions;
@@ -76,7 +77,7 @@ async fn handle(
         let name = &asked.resource_name;
         let allowed =
             config_resource::check(permissions, AclOperation::DescribeConfigs, kind, name);
-        results.push(match allowed.and_then(|()| describe(me, view, asked)) {
+        results.push(match allowed.and_then(|()| describe(me, view, client, asked)) {
             Ok(described) => {
                 let configs = described.into_iter().map(|one| tell(client, request, one));
                 result.with_configs(configs.collect()).with_error_message(None)
@@ -92,6 +93,7 @@ async fn handle(
 fn describe(
     me: NodeId,
     view: &ClusterView,
+    client: &Client,
     asked: &DescribeConfigsResource,
 ) -> Result<Vec<Described>, Refusal> {
     let resource = own_resource(me, asked.resource_type, &asked.resource_name)?;
@@ -112,6 +114,9 @@ fn describe(
         ResourceKind::Group => config.describe_group(set),
         ResourceKind::ClientMetrics => config.describe_client_metrics(set),
     };
+    if !manages_state(client) {
+        describe_state_as_defaults(&resource, &mut described);
+    }
     // Clients ask for all configs with null or with an empty list. Kafka accepts both.
     if let Some(keys) = &asked.configuration_keys
         && !keys.is_empty()

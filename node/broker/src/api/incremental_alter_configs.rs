@@ -5,7 +5,7 @@ use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Overrides;
-use flowstone_controller::{ConfigChange, ConfigOp, alter_configs};
+use flowstone_controller::{ConfigChange, ConfigOp, alter_configs, keep_state};
 use flowstone_security::audit::changes::idle_last;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::incremental_alter_configs_request::AlterConfigsResource;
@@ -52,7 +52,7 @@ impl Resource for AlterConfigsResource {
         (self.resource_type, &self.resource_name)
     }
 
-    fn changes(&self) -> Result<Self::Changes, Refusal> {
+    fn changes(&self, manages_state: bool) -> Result<Self::Changes, Refusal> {
         let changes = self.configs.iter().map(|config| {
             let op = match config.config_operation {
                 0 => ConfigOp::Set,
@@ -67,7 +67,11 @@ impl Resource for AlterConfigsResource {
             let value = config.value.as_ref().map(ToString::to_string);
             Ok(ConfigChange { key: config.name.to_string(), op, value })
         });
-        changes.collect()
+        let mut changes = changes.collect::<Result<_, _>>()?;
+        if !manages_state {
+            keep_state(&mut changes);
+        }
+        Ok(changes)
     }
 
     /// Changes of lists are left out: no store is one.

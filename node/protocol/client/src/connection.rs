@@ -10,6 +10,11 @@ use flowstone_wire::{ErrorCode, string};
 
 use crate::{Error, Socket, check};
 
+/// `client.id` of the command `flowstone`, in all releases.
+pub const COMMAND_CLIENT_ID: &str = "flowstone-cli";
+/// `client.id` of `flowstone mirror run`, in all releases.
+pub const MIRROR_CLIENT_ID: &str = "flowstone-mirror";
+
 /// The software that a client names in ApiVersions (KIP-511).
 #[derive(Clone, Copy, Debug)]
 pub struct Software<'a> {

@@ -24,7 +24,7 @@ pub mod topic_configs;
 
 pub use admin::{Committed, Configs, GroupOffsets, ListedGroup, NewTopic, TopicConfigs};
 pub use cluster::{Cluster, LAYOUT_AGE_MAX, RETRY_EVERY};
-pub use connection::{Connection, Software};
+pub use connection::{COMMAND_CLIENT_ID, Connection, MIRROR_CLIENT_ID, Software};
 pub use error::{Error, check, code_name, is_retriable, refusal};
 pub use fetch::{Fetched, Fetcher, OffsetReset};
 pub use flowstone_plan::Acl;

@@ -67,7 +67,7 @@ fn a_mirror_topic_needs_new_brokers_and_ends_only_by_a_promotion() {
     assert!(error(alter(&following, t(), &state("promoted"))).contains("mirror promote"));
     let replaced =
         replace_configs(&following, &[(t(), Vec::new())], false, &config(), Sender::OwnClient);
-    assert!(error(replaced).contains("mirror promote"));
+    assert_eq!((&replaced.response[0].1, &*replaced.records), (&Ok(()), &[][..]));
     let promoting = after(&following, &alter(&following, t(), &state("promoting")));
     assert_eq!(alter(&promoting, t(), &state("promoted")).records.len(), 1);
 }

@@ -34,7 +34,7 @@ impl Network for Simulated {
         Connection::new(
             Timed(Open::new(Stream::plain(socket)), timeout),
             address,
-            "simulator",
+            flowstone_client::COMMAND_CLIENT_ID,
             flowstone_client::Software { name: "simulator", version: "1.0.0" },
         )
         .await

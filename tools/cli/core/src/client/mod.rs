@@ -35,7 +35,7 @@ use flowstone_client::{LAYOUT_AGE_MAX, RETRY_EVERY};
 use crate::failure::Failure;
 
 /// Name under which brokers see this tool.
-pub const CLIENT_ID: &str = "flowstone-cli";
+pub const CLIENT_ID: &str = flowstone_client::COMMAND_CLIENT_ID;
 
 /// Tries until it works, fails for good, or `timeout` has passed.
 pub fn until<T>(

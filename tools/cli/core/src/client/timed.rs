@@ -37,7 +37,7 @@ impl Role {
     pub(super) const fn client_id(self) -> &'static str {
         match self {
             Self::Command => super::CLIENT_ID,
-            Self::Mirror => "flowstone-mirror",
+            Self::Mirror => flowstone_client::MIRROR_CLIENT_ID,
         }
     }
 

@@ -44,6 +44,7 @@ mod run;
 mod shrink;
 mod site;
 mod table;
+mod topic_tool;
 mod trouble;
 mod watch;
 

@@ -7,7 +7,7 @@ use super::history::Step;
 use super::run::Run;
 use super::{
     backups, commands, copies, damage, disasters, faults, groups, guests, hosts, large, monitor,
-    nodes, registry,
+    nodes, registry, topic_tool,
 };
 
 /// The future of a row.
@@ -190,6 +190,7 @@ pub static ROWS: &[Row] = &[
     row("shorten-retention", 4, &["!second-site", "!backup", "!live-backup"], command!(commands::shorten_retention)),
     row("create-again", 4, &["!second-site", "!live-backup"], command!(commands::create_again)),
     row("switch-tiering", 30, &["tiered"], command!(commands::switch_tiering)),
+    row("replace-configs", 12, &[], command!(topic_tool::apply)),
     row("revoke", 50, &["guests"], command!(guests::revoke)),
     row("wipe-broker", 6, &["!one-node", "!dynamic-quorum"], command!(disasters::wipe_broker)),
     row("unmount-disk", 80, &["two-disks"], command!(disasters::unmount_disk)),
