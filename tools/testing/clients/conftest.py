@@ -70,6 +70,25 @@ def seaweed(run_folder):
 
 
 @pytest.fixture
+def minio(run_folder):
+    """MinIO with an empty bucket."""
+    if not s3.MINIO:
+        pytest.skip("MinIO is missing: run `setup.sh minio`")
+    server = s3.Minio(s3.MINIO, run_folder / f"minio-{next(names)}")
+    try:
+        server.wait()
+        yield server
+    finally:
+        server.close()
+
+
+@pytest.fixture(params=["seaweed", "minio"])
+def s3_server(request):
+    """Each real S3 server."""
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture
 def new_broker(run_folder):
     """Makes brokers of the test's own, not yet started: new_broker(settings={...}, data=path, kind=Kafka)."""
     made = []

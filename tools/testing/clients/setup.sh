@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos chromium jars applications omb aiven python lint librdkafka node go deny valgrind profdata perf inferno xfs faketime network image containers packages repository package-tests release-tests ansible login machine arm promtool fips released seaweedfs
+#   base kcat kerberos chromium jars applications omb aiven python lint librdkafka node go deny valgrind profdata perf inferno xfs faketime network image containers packages repository package-tests release-tests ansible login machine arm promtool fips released seaweedfs minio
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -126,7 +126,7 @@ declare_packages() {
         want perl "builds the FIPS module" perl -MFindBin -e 1
         want unifdef "checks the source of the FIPS module" command -v unifdef ;;
       lint) want python3-venv "ruff and mypy, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
-      node | go | deny | inferno | promtool | seaweedfs | released) ;;
+      node | go | deny | inferno | promtool | seaweedfs | minio | released) ;;
       *) echo "setup.sh: unknown thing '$thing'" >&2; exit 2 ;;
     esac
   done
@@ -396,6 +396,13 @@ bring_seaweedfs() {
   command -v micromamba >/dev/null || { say "no micromamba on this machine: the tests with SeaweedFS are left out"; return; }
   say "SeaweedFS, an S3 server, into $build/tools"
   micromamba create -q -y -p "$build/tools/seaweedfs" -c conda-forge seaweedfs=4.18
+}
+
+bring_minio() {
+  [ -x "$build/tools/minio/bin/minio" ] || command -v minio >/dev/null && return
+  command -v micromamba >/dev/null || { say "no micromamba on this machine: the tests with MinIO are left out"; return; }
+  say "MinIO, an S3 server, into $build/tools"
+  micromamba create -q -y -p "$build/tools/minio" -c conda-forge minio-server=2025.01.20.14.49.07
 }
 
 bring_inferno() {

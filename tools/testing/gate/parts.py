@@ -236,19 +236,19 @@ def instructions(run: Run) -> None:
 
 
 def clients(run: Run) -> None:
-    run.step(setup("kcat", "kerberos", "chromium", "jars", "python", "node", "go", "seaweedfs"))
+    run.step(setup("kcat", "kerberos", "chromium", "jars", "python", "node", "go", "seaweedfs", "minio"))
     run.step(PROGRAMS)
     run.steps("Real clients, TLS, authentication and ACLs", by_file(slow(), "python", "security", "kcat", "node", "go"), CPUS)
 
 
 def kafka(run: Run) -> None:
-    run.step(setup("kcat", "jars", "python", "seaweedfs"))
+    run.step(setup("kcat", "jars", "python", "seaweedfs", "minio"))
     run.step(PROGRAMS)
     run.steps("Kafka's own tools, classes and brokers", by_file(slow(), "kafka-tools", "codec", "metadata"))
 
 
 def crash(run: Run) -> None:
-    run.step(setup("kcat", "jars", "python", "go", "seaweedfs", *([] if IS_QUICK else ["released"])))
+    run.step(setup("kcat", "jars", "python", "go", "seaweedfs", "minio", *([] if IS_QUICK else ["released"])))
     run.step(PROGRAMS)
     run.steps("Kills, migrations and upgrades under load", by_function(slow(), "crash"))
 

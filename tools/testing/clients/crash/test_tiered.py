@@ -29,7 +29,8 @@ pytestmark = [pytest.mark.whole, pytest.mark.timeout(3600), pytest.mark.skipif(c
 def store(request, run_folder, name):
     """Its files stay only after a failure."""
     failed = request.session.testsfailed
-    made = Directory(run_folder / f"store-{name}") if request.param == "directory" else Bucket(request.getfixturevalue("seaweed"))
+    server = "minio" if request.param == "minio" else "seaweed"
+    made = Directory(run_folder / f"store-{name}") if request.param == "directory" else Bucket(request.getfixturevalue(server))
     made.settings |= encrypted(run_folder, name) if request.param == "encrypted" else {}
     yield made
     if request.session.testsfailed == failed:
@@ -61,7 +62,7 @@ def lead(cluster, history, number):
 
 
 @pytest.mark.jvm
-@pytest.mark.parametrize("store", ["seaweedfs", "directory", "encrypted"], indirect=True)
+@pytest.mark.parametrize("store", ["seaweedfs", "minio", "directory", "encrypted"], indirect=True)
 def test_every_record_is_read_after_kills_outages_and_a_reassignment(store, run_folder, name):
     with running(run_folder / name, store.settings) as cluster:
         history, step = History(cluster.bootstrap, name, 2, LOCAL_BYTES), SIZE // 10

@@ -1,7 +1,11 @@
-"""S3 on the loopback address: SeaweedFS, a proxy with TLS before it that fails on command, and a small server in memory."""
+"""S3 on the loopback address: SeaweedFS and MinIO, a proxy with TLS before them that fails on command, and a small server in memory."""
 
+import hashlib
+import hmac
 import http.client
 import json
+import os
+import re
 import shutil
 import ssl
 import subprocess
@@ -10,7 +14,7 @@ import time
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from urllib.parse import parse_qs, unquote, urlsplit
+from urllib.parse import parse_qs, quote, unquote, urlsplit
 
 from harness.certificates import Identity
 from harness.places import BUILD, free_port
@@ -18,6 +22,7 @@ from harness.until import until
 
 ACCESS_KEY, SECRET_KEY, BUCKET = "backup", "secret/of+the-test", "backups"
 WEED = shutil.which("weed", path=BUILD / "tools/seaweedfs/bin") or shutil.which("weed")
+MINIO = shutil.which("minio", path=BUILD / "tools/minio/bin") or shutil.which("minio")
 EXPIRING_RULE = "<Rule><ID>old</ID><Status>Enabled</Status><Filter/><Expiration><Days>30</Days></Expiration></Rule>"
 
 
@@ -52,10 +57,76 @@ class Seaweed:
         """A request for one object or directory of the bucket."""
         return call(self.filer_port, method, f"/buckets/{BUCKET}/{name}", body, {"Accept": "application/json"})
 
+    def request(self, method: str, name: str, body: bytes = b"") -> tuple[int, bytes]:
+        """A request for one object."""
+        return self.filer(method, name, body)
+
+    def part_count(self, name: str) -> int:
+        """In how many parts an object was uploaded. Each small part is one chunk."""
+        return len(json.loads(self.filer("GET", f"{name}?metadata=true")[1])["chunks"])
+
     def names(self, directory: str) -> list[str]:
         """The objects in a directory."""
         entries = json.loads(self.filer("GET", f"{directory}/?limit=100000")[1])["Entries"] or []
         return [entry["FullPath"].rsplit("/", 1)[1] for entry in entries]
+
+    def close(self) -> None:
+        """Ends the server."""
+        self.process.kill()
+        self.process.wait()
+
+
+class Minio:
+    """`minio server` with one bucket."""
+
+    def __init__(self, minio: str, folder: Path) -> None:
+        folder.mkdir(parents=True)
+        self.folder, self.port = folder, free_port()
+        settings = {"MINIO_ROOT_USER": ACCESS_KEY, "MINIO_ROOT_PASSWORD": SECRET_KEY, "MINIO_BROWSER": "off", "MINIO_UPDATE": "off", "HOME": str(folder)}
+        with (folder / "minio.log").open("wb") as log:
+            words = [minio, "server", "--address", f"127.0.0.1:{self.port}", "data"]
+            self.process = subprocess.Popen(words, cwd=folder, env=os.environ | settings, stdout=log, stderr=log)
+
+    def wait(self) -> None:
+        """Waits until the bucket exists."""
+
+        def is_ready() -> bool:
+            assert self.process.poll() is None, "minio has ended; see minio.log"
+            try:
+                return self.signed("PUT", f"/{BUCKET}")[0] in (200, 409)
+            except OSError:
+                return False
+
+        until(is_ready, what="MinIO")
+
+    def signed(self, method: str, path: str, query: str = "", body: bytes = b"") -> tuple[int, bytes]:
+        """A request with a signature of version 4. The query is encoded and sorted."""
+        now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        headers = {"host": f"127.0.0.1:{self.port}", "x-amz-content-sha256": "UNSIGNED-PAYLOAD", "x-amz-date": now}
+        scope, names = f"{now[:8]}/us-east-1/s3/aws4_request", ";".join(headers)
+        request = "\n".join([method, quote(path), query, *(f"{key}:{value}" for key, value in headers.items()), "", names, "UNSIGNED-PAYLOAD"])
+        key = f"AWS4{SECRET_KEY}".encode()
+        for text in (*scope.split("/"), f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(request.encode()).hexdigest()}"):
+            key = hmac.digest(key, text.encode(), "sha256")
+        headers["authorization"] = f"AWS4-HMAC-SHA256 Credential={ACCESS_KEY}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
+        return call(self.port, method, f"{quote(path)}?{query}", body, headers)
+
+    def request(self, method: str, name: str, body: bytes = b"") -> tuple[int, bytes]:
+        """A request for one object."""
+        return self.signed(method, f"/{BUCKET}/{name}", body=body)
+
+    def listing(self, prefix: str) -> str:
+        """The first page of the objects with this prefix."""
+        return self.signed("GET", f"/{BUCKET}", f"list-type=2&prefix={quote(prefix, safe='')}")[1].decode()
+
+    def part_count(self, name: str) -> int:
+        """In how many parts an object was uploaded. Its ETag ends with that number."""
+        (count,) = re.findall(r"<ETag>[^<]*-(\d+)[^<]*</ETag>", self.listing(name))
+        return int(count)
+
+    def names(self, directory: str) -> list[str]:
+        """The objects in a directory."""
+        return re.findall(r"<Key>[^<]*/([^</]*)</Key>", self.listing(f"{directory}/"))
 
     def close(self) -> None:
         """Ends the server."""

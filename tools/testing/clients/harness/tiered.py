@@ -49,9 +49,9 @@ class Directory:
 
 
 class Bucket:
-    """A store in the bucket of SeaweedFS."""
+    """A store in the bucket of a real S3 server."""
 
-    def __init__(self, server: s3.Seaweed) -> None:
+    def __init__(self, server: s3.Seaweed | s3.Minio) -> None:
         self.server = server
         self.settings = TIERED | {
             "rsm.config.storage.s3.bucket.name": s3.BUCKET,
@@ -71,7 +71,7 @@ class Bucket:
 
     def objects(self, partition: str) -> Iterator[bytes]:
         """The content of each object below TOPIC-ID/PARTITION."""
-        return (self.server.filer("GET", f"{partition}/{name}")[1] for name in self.server.names(partition))
+        return (self.server.request("GET", f"{partition}/{name}")[1] for name in self.server.names(partition))
 
 
 def encrypted(folder: Path, *pairs: str) -> dict[str, str]:

@@ -854,9 +854,9 @@ def test_a_backup_of_apache_kafka_is_restored(node, admin, name, place, new_brok
 
 @pytest.mark.whole
 @pytest.mark.timeout(600)
-def test_s3_with_faults_encryption_and_paged_listings(node, admin, name, seaweed, monkeypatch):
+def test_s3_with_faults_encryption_and_paged_listings(node, admin, name, s3_server, monkeypatch):
     authority = Authority(node.folder / "s3")
-    proxy = s3.Proxy(seaweed.port, authority.sign("proxy", "/CN=proxy", "IP:127.0.0.1"))
+    proxy = s3.Proxy(s3_server.port, authority.sign("proxy", "/CN=proxy", "IP:127.0.0.1"))
     for variable in [variable for variable in os.environ if variable.startswith("AWS_")]:
         monkeypatch.delenv(variable)
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.certificate))
@@ -887,19 +887,19 @@ def test_s3_with_faults_encryption_and_paged_listings(node, admin, name, seaweed
     assert admin(f"backup verify {place}")["segments"] == 4
     admin(f"backup restore {place} {name} --as {name}-copy")
     assert values(admin, f"{name}-copy") == written
-    segments = seaweed.names(directory)
-    assert b"SECRET" not in seaweed.filer("GET", f"{directory}/{segments[0]}")[1]
+    segments = s3_server.names(directory)
+    assert b"SECRET" not in s3_server.request("GET", f"{directory}/{segments[0]}")[1]
 
     # More objects than one page of a listing has, as killed writers leave them.
     proxy.faults = iter(())
     for offset in range(1, 1100):
-        seaweed.filer("PUT", f"{directory}/{offset:020}.0.log", b"left")
+        s3_server.request("PUT", f"{directory}/{offset:020}.0.log", b"left")
     do(admin, f"topics trim {name} --before 2500 --yes")
     do(admin, f"backup run {place} --once --topics {name} --expire-after 0s")
     assert any("continuation-token" in target for target in proxy.targets)
-    assert seaweed.names(directory) == segments[1:]
+    assert s3_server.names(directory) == segments[1:]
 
-    seaweed.filer("DELETE", f"{directory}/{segments[2]}")
+    s3_server.request("DELETE", f"{directory}/{segments[2]}")
     assert [row["object"] for row in admin(f"backup verify {place}", status=5)["damage"]] == [f"topics/{name}/1/0/{segments[2]}"]
 
     # The server refuses the second manifest with one number.

@@ -186,8 +186,8 @@ def test_an_export_writes_only_the_difference(site, store):
 
 
 @pytest.mark.whole
-def test_a_bucket_passes_only_if_it_can_be_read(new_broker, seaweed):
-    site = Site(new_broker(settings=Bucket(seaweed).settings))
+def test_a_bucket_passes_only_if_it_can_be_read(new_broker, s3_server):
+    site = Site(new_broker(settings=Bucket(s3_server).settings))
     assert site.verify(0, "orders") == {"lifecycle": "no lifecycle rule aborts incomplete multipart uploads"}
     for wrong in ("aws.secret.access.key", "s3.bucket.name"):
         assert site.flowstone.run(site.line("verify", {f"rsm.config.storage.{wrong}": "wrong"})).returncode in (1, 5)

@@ -414,8 +414,8 @@ def test_a_restored_topic_with_high_offsets_has_no_hole_and_uploads_each_segment
 
 
 @pytest.mark.whole
-def test_a_broker_with_another_prefix_starts_no_second_store(seaweed, tmp_path):
-    with closing(Cluster(tmp_path / "cluster", settings=Bucket(seaweed).settings)) as cluster:
+def test_a_broker_with_another_prefix_starts_no_second_store(s3_server, tmp_path):
+    with closing(Cluster(tmp_path / "cluster", settings=Bucket(s3_server).settings)) as cluster:
         odd = cluster.brokers[-1]
         odd.settings["rsm.config.key.prefix"] = "other/"
         odd.configure(kafka=False)
@@ -423,7 +423,7 @@ def test_a_broker_with_another_prefix_starts_no_second_store(seaweed, tmp_path):
         flowstone = History(cluster.bootstrap, "t").flowstone
 
         def is_claimed(prefix):
-            return seaweed.filer("GET", f"{prefix}flowstone-cluster")[0] == 200
+            return s3_server.request("GET", f"{prefix}flowstone-cluster")[0] == 200
 
         until(lambda: is_claimed(""), what="the cluster's object")
         until(lambda: "lacks the object" in odd.log_tail(200) or is_claimed("other/"), what="the broker's first calls")

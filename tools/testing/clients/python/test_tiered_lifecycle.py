@@ -140,8 +140,8 @@ def test_an_upgrade_after_a_rollback_finds_the_remote_records_again(new_broker, 
 
 
 @pytest.mark.whole
-def test_a_store_that_hangs_delays_no_write_stop_or_start(new_broker, seaweed):
-    store = Bucket(seaweed)
+def test_a_store_that_hangs_delays_no_write_stop_or_start(new_broker, s3_server):
+    store = Bucket(s3_server)
     patient = {f"rsm.config.storage.s3.api.call.{key}": "3600000" for key in ("timeout", "attempt.timeout")}
     broker = new_broker(settings=store.settings | patient).start()
     history = History(broker.bootstrap, "t")

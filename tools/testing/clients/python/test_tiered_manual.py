@@ -1,4 +1,4 @@
-"""The steps of docs/tiered.md, as they are written, against SeaweedFS."""
+"""The steps of docs/tiered.md, as they are written, against real S3 servers."""
 
 import asyncio
 import os
@@ -45,11 +45,11 @@ def with_tls(port, identity):
 
 
 @pytest.mark.whole
-def test_the_page_leads_from_a_bucket_to_a_tiered_topic(seaweed, new_broker):
+def test_the_page_leads_from_a_bucket_to_a_tiered_topic(s3_server, new_broker):
     broker = new_broker(Flowstone, properties=True)
     folder, flowstone = broker.folder, Command(broker.bootstrap, *PATIENT)
     authority = Authority(folder / "ca")
-    endpoint = f"url=https://127.0.0.1:{with_tls(seaweed.port, authority.sign('s3', '/CN=s3', 'IP:127.0.0.1'))}"
+    endpoint = f"url=https://127.0.0.1:{with_tls(s3_server.port, authority.sign('s3', '/CN=s3', 'IP:127.0.0.1'))}"
     page = (REPO / "docs/tiered.md").read_text().replace("/etc/flowstone", str(folder)).replace("name=history", f"name={s3.BUCKET}")
     page, endpoints = re.subn(r"url=\S+", endpoint, page.replace("= KEY", f"= {s3.ACCESS_KEY}"))
     assert endpoints == 1
@@ -114,8 +114,8 @@ def read_committed(bootstrap):
 
 
 @pytest.mark.whole
-def test_the_page_leads_from_the_bucket_alone_to_all_committed_records(seaweed, tmp_path):
-    settings, roles = Bucket(seaweed).settings | encrypted(tmp_path, "a"), ["broker,controller"] * 3
+def test_the_page_leads_from_the_bucket_alone_to_all_committed_records(s3_server, tmp_path):
+    settings, roles = Bucket(s3_server).settings | encrypted(tmp_path, "a"), ["broker,controller"] * 3
     with closing(Site(tmp_path / "lost", None, roles, settings)) as lost:
         lost.set_up(lost.brokers)
         bootstrap = lost.brokers[0].bootstrap

@@ -1,6 +1,5 @@
 """What a broker sends to its bucket: credentials, headers, parts, and the GETs of a replay. All servers are on the loopback address."""
 
-import json
 import os
 import re
 
@@ -92,8 +91,8 @@ def test_a_replay_makes_large_gets_and_reads_nothing_twice(store, new_broker):
 
 
 @pytest.mark.whole
-def test_a_large_segment_goes_up_in_parts(seaweed, new_broker, tmp_path):
-    settings = Bucket(seaweed).settings | encrypted(tmp_path, "a") | {"rsm.config.storage.s3.multipart.upload.part.size": str(5 * MIB)}
+def test_a_large_segment_goes_up_in_parts(s3_server, new_broker, tmp_path):
+    settings = Bucket(s3_server).settings | encrypted(tmp_path, "a") | {"rsm.config.storage.s3.multipart.upload.part.size": str(5 * MIB)}
     broker = new_broker(settings=settings).start()
     history = History(broker.bootstrap, "history", local_bytes=48 * MIB)
     history.write(14 * MIB)
@@ -104,6 +103,5 @@ def test_a_large_segment_goes_up_in_parts(seaweed, new_broker, tmp_path):
     history.wait_until_tiered()
     assert reader.replay("history") == local
     folder = f"history-{history.id}/0"
-    (name,) = (name for name in seaweed.names(folder) if name.endswith(".log"))
-    chunks = json.loads(seaweed.filer("GET", f"{folder}/{name}?metadata=true")[1])["chunks"]
-    assert [it.get("offset", 0) for it in chunks] == [0, 5 * MIB, 10 * MIB], "SeaweedFS keeps each part as a chunk"
+    (name,) = (name for name in s3_server.names(folder) if name.endswith(".log"))
+    assert s3_server.part_count(f"{folder}/{name}") == 3

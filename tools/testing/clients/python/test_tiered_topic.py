@@ -43,17 +43,17 @@ def test_a_tiered_replica_stays_offline_until_tiering_is_turned_off(new_broker):
 
 
 @pytest.mark.whole
-def test_an_empty_bucket_is_not_taken_for_the_store_of_an_older_topic(new_broker, seaweed):
+def test_an_empty_bucket_is_not_taken_for_the_store_of_an_older_topic(new_broker, s3_server):
     """The topic's segments may be under another prefix, or in the format of another plugin."""
     broker = new_broker().start()
     flowstone = Command(broker.bootstrap, "--timeout", "120s")
     flowstone("topics create tiered -p 1")
     broker.stop()
     append_topic_config(broker, "tiered", "remote.storage.enable", "true")
-    broker.settings |= Bucket(seaweed).settings
+    broker.settings |= Bucket(s3_server).settings
 
     broker.start()
-    until(lambda: "verify --adopt" in broker.log_tail(200) or seaweed.filer("GET", "flowstone-cluster")[0] == 200)
+    until(lambda: "verify --adopt" in broker.log_tail(200) or s3_server.request("GET", "flowstone-cluster")[0] == 200)
     flowstone(f"tiered verify -c {properties_of(broker)}", status=1)
     assert flowstone("tiered status", status=1)["brokers"][0]["store"] == "failing"
     flowstone(f"tiered verify --adopt -c {properties_of(broker)}")
