@@ -5,15 +5,14 @@
 //! - A copy refuses each reader whom its source denies. In [`Scope::Changes`], that holds for the DENYs since the promotion.
 //! - If its source refuses any reader, a copy never loses its last ACL in a cluster that would then open it to all.
 //! - Nobody gets the right to write to a copy, unless everybody had that right.
-//! - The mirror removes only a DENY that it has created, and only if the source allows what it denies.
-//! - An ALLOW counts as revoked only if this source has had it. A source that has lost its metadata has not.
+//! - An ACL counts as removed only if this source has had it. A source that has lost its metadata has not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_client::{Acl, Lineage};
 use flowstone_plan::{Access, Rule};
 use flowstone_tls::{hex, sha256};
-use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource};
+use flowstone_types::{AclOperation, AclPattern, AclResource};
 
 use crate::copied_acls::CopiedAcls;
 
@@ -26,6 +25,8 @@ const OWN: &str = "=";
 const SOURCE: &str = "@";
 /// This precedes the number of the source's promotion, and an ACL of that time which the source has lacked since.
 const LAPSED: &str = "~";
+/// This precedes an ACL that the source has lost with its metadata, and has not got back.
+const KEPT: &str = "!";
 
 /// What a cluster tells about the ACLs of its topics.
 #[derive(Debug)]
@@ -109,7 +110,7 @@ pub struct Copying {
     pub at_promotion: Option<BTreeSet<String>>,
     /// The number of that promotion.
     pub promotion: u32,
-    /// If the digests are not recorded: those of the ACLs that the opposite flow has given the source.
+    /// The list of the ACLs that the opposite flow has given the source. It stands in for digests that are not recorded.
     pub given: BTreeSet<String>,
     /// The source's [`crate::mark::Mark::revoked`]. The copy gets none of these ALLOWs.
     pub revoked: BTreeSet<String>,
@@ -117,6 +118,12 @@ pub struct Copying {
     pub copied: BTreeSet<String>,
     /// The facts of the source's cluster that the list gets.
     pub lineage: Lineage,
+    /// A new cluster may have got the source's topic id from a tiered store.
+    pub is_source_tiered: bool,
+    /// The same for the copy, which is the original during a failover.
+    pub is_copy_tiered: bool,
+    /// ACLs refuse the mirror, perhaps a DENY that it has copied. So the copy loses lifted DENYs in any scope.
+    pub is_locked_out: bool,
 }
 
 /// The changes of a copy's literal ACLs. All creations come before the removals, which are in their order.
@@ -141,6 +148,12 @@ impl AclSteps {
         [(both != *stored).then_some(both), last]
     }
 
+    /// Whether the copy keeps ACLs that its source has lost, and that the `stored` list does not know as such.
+    pub fn begins_to_keep(&self, stored: Option<&BTreeSet<String>>) -> bool {
+        let is_new = |it: &String| stored.is_none_or(|all| !all.contains(it));
+        self.copied.iter().any(|it| it.starts_with(KEPT) && is_new(it))
+    }
+
     /// Lets the mirror keep the rights that everybody has on a copy which the steps close.
     pub fn keep_access(&mut self, principals: &[String]) {
         assert!(self.closes, "nobody gets a new right");
@@ -161,25 +174,29 @@ impl Copying {
         self.lineage = Lineage::among(&self.copied);
         let mut sources = self.copied.iter().filter_map(|it| it.strip_prefix(SOURCE));
         if self.at_promotion.is_some() && sources.any(|id| id != self.source_id) {
-            self.forget_copied();
+            // The facts stay, so that the list differs from its successor and is replaced.
+            self.copied.retain(|it| it.starts_with(OWN) || self.lineage.0.contains(it));
         }
         self
     }
 
-    /// Notes the facts of the source's cluster. Returns whether that cluster has lost the source and its ACLs with its
-    /// metadata. The copy then keeps the listed ACLs.
-    pub fn see_lineage(&mut self, now: &Lineage, has_source: bool) -> bool {
-        let is_lost = !has_source && now.has_lost(&self.lineage);
-        if is_lost {
-            self.forget_copied();
+    /// Notes the facts of the source's cluster. If that cluster has lost its metadata, the copy keeps each ACL that the source
+    /// had, until the source has that ACL again.
+    pub fn see_lineage(&mut self, now: &Lineage, has_proof: bool) {
+        if !has_proof && now.has_lost(&self.lineage) {
+            let is_rule = |it: &&String| {
+                it.strip_prefix(DENY).unwrap_or(it).bytes().all(|it| it.is_ascii_hexdigit())
+            };
+            let had = self.copied.iter().filter(is_rule).chain(self.at_promotion.iter().flatten());
+            let kept: Vec<String> = had.map(|it| [KEPT, it].concat()).collect();
+            self.copied.extend(kept);
         }
         self.lineage = now.rounded();
-        is_lost
     }
 
-    /// The facts stay, so that the list differs from its successor and is replaced.
-    fn forget_copied(&mut self) {
-        self.copied.retain(|it| it.starts_with(OWN) || self.lineage.0.contains(it));
+    /// Whether the source keeps ACLs that the copy has lost with its metadata, while the copy was the source.
+    pub fn has_lost_given(&self) -> bool {
+        self.given.iter().any(|it| it.starts_with(KEPT))
     }
 
     /// Whether there can be any step, whatever the target has.
@@ -236,7 +253,13 @@ impl Copying {
             wanted.iter().filter(|it| it.allows()).chain(&create).map(entry).collect();
         for rule in literal.into_iter().filter(|it| !remove.contains(it)) {
             copied.extend(self.is_own(rule).then(|| own_entry(rule)));
-            copied.extend((!rule.allows() && self.has_copied(rule)).then(|| entry(rule)));
+            let is_back =
+                wanted.contains(rule) || (*rule == Rule::placeholder() && self.must_refuse(source));
+            if self.is_kept(rule) && !is_back {
+                copied.insert([KEPT, &entry(rule)].concat());
+            } else if !rule.allows() && (self.has_copied(rule) || self.is_kept(rule)) {
+                copied.insert(entry(rule));
+            }
         }
         copied.extend(self.lapsed(source));
         if !(copied.is_empty() || self.source_id.is_empty()) {
@@ -301,8 +324,12 @@ impl Copying {
     /// Whether the copy loses this literal rule, which the source does not give it.
     fn is_revoked(&self, rule: &Rule, source: &ClusterAcls) -> bool {
         let is_copied = self.has_copied(rule);
+        if self.is_kept(rule) {
+            return false;
+        }
         if !rule.allows() {
-            return is_copied && self.scope != Scope::Narrowing && self.is_lifted(rule, source);
+            return (self.scope != Scope::Narrowing || self.is_locked_out)
+                && self.is_lifted(rule, source);
         }
         let was_given = || self.given.contains(&entry(&reading(rule)));
         let was_reader = rule.is_about_reading() && self.had(rule).unwrap_or_else(was_given);
@@ -312,15 +339,22 @@ impl Copying {
                 || ((is_copied || was_reader) && is_refused()))
     }
 
-    /// Whether the source allows what this DENY of the copy refuses.
+    /// Whether the source has had this DENY of the copy, and no longer has it.
     fn is_lifted(&self, deny: &Rule, source: &ClusterAcls) -> bool {
         if *deny == Rule::placeholder() {
-            return !self.must_refuse(source);
+            return self.has_copied(deny) && !self.must_refuse(source);
         }
-        let access = source.granted(&self.source);
-        let deny = reading(deny);
-        !access.includes(&deny)
-            && access.includes(&Rule { permission: AclPermission::Allow.number(), ..deny })
+        let access = source.access(&self.source);
+        // The digests of a promotion do not tell All from Read.
+        (self.has_copied(deny) && !access.includes(deny))
+            || (self.had(deny) == Some(true) && !access.includes(&reading(deny)))
+    }
+
+    /// Whether the source has lost this rule with its metadata.
+    fn is_kept(&self, rule: &Rule) -> bool {
+        [entry(rule), entry(&reading(rule))]
+            .iter()
+            .any(|it| self.copied.contains(&[KEPT, it].concat()))
     }
 
     fn must_refuse(&self, source: &ClusterAcls) -> bool {
@@ -519,6 +553,8 @@ mod tests {
             ("+anna:read*", "", "+anna:read", "", "+anna:read"),
             ("+anna:read", "+anna:all*", "+anna:read", "", ""),
             ("+shop:write", "", "+shop:write", "", ""),
+            ("+*:read -bob:read", "+*:read", "+*:read -bob:read -eve:read", "", "-bob:read"),
+            ("+*:read -bob:read", "+*:read -bob:read", "+*:read -bob:all", "", ""),
         ] {
             let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
             let at_promotion = closed(promoted).digests("pay");
@@ -612,7 +648,28 @@ mod tests {
             assert_eq!(round(list.clone(), now, "").remove, rules(remove), "{now:?}");
         }
         let after_loss = round(list, ("new", false), "").copied;
-        assert_eq!(round(after_loss, ("new", false), "").remove, []);
+        assert_eq!(round(after_loss.clone(), ("new", false), "").remove, []);
+        let restored = round(after_loss, ("new", false), "+anna:read").copied;
+        assert_eq!(round(restored, ("new", false), "").remove, rules("+anna:read"));
+    }
+
+    #[test]
+    fn a_promoted_topic_that_has_lost_its_metadata_has_removed_no_acl_of_the_first_site() {
+        const BOTH: &str = "+*:read -bob:read";
+        let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
+        let at_promotion = closed(BOTH).digests("pay");
+        let lineage = |directory| Lineage([format!("directory {directory}")].into());
+        let mut copying = Copying {
+            at_promotion,
+            lineage: lineage("old"),
+            ..pay(Scope::Changes, BTreeSet::new())
+        };
+        for _ in 0..2 {
+            copying.see_lineage(&lineage("new"), false);
+            let it = copying.steps(&closed(""), &closed(BOTH));
+            assert_eq!(it.remove, []);
+            copying.copied = it.copied;
+        }
     }
 
     #[test]
@@ -685,8 +742,15 @@ mod tests {
             ("+*:read -billing:all*", BILLING, BILLING, "-billing:all", ""),
             // An operator has created the DENY.
             ("+*:read", BILLING, "+*:read", "", ""),
-            // The source refuses billing without a DENY.
-            ("+anna:read", "+anna:read +*:read* -billing:read", "+anna:read -billing:read", "", ""),
+            // No ALLOW of the source matches these.
+            ("+anna:read", "+anna:read -*:write", "+anna:read -*:write", "", "-*:write"),
+            (
+                "+anna:read +shop:write",
+                "+anna:read -shop:all",
+                "+anna:read -shop:all",
+                "",
+                "-shop:all",
+            ),
             ("", CLOSED, CLOSED, "", CLOSED),
             ("+shop:write", CLOSED, CLOSED, "", ""),
             ("", "+mirror:all", "+mirror:all", "", "+mirror:all"),

@@ -9,8 +9,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flowstone_client::mirror::MirrorState;
-use flowstone_client::{Acl, Cluster, Error, Network, check};
+use flowstone_client::mirror::{MirrorState, is_from_store};
+use flowstone_client::{Acl, Cluster, Error, Lineage, Network, check};
+use flowstone_config::TopicTiering;
 use flowstone_types::AclOperation;
 use flowstone_wire::messages::DeleteAclsRequest;
 use flowstone_wire::messages::delete_acls_request::DeleteAclsFilter;
@@ -28,7 +29,10 @@ use crate::survey::{Step, Surveyed};
 impl Surveyed {
     /// How the target's topic gets its ACLs. `None` if it keeps all of its own.
     pub(crate) fn copying(&self) -> Option<Copying> {
-        let is_new = self.step == Step::Create || self.is_unrelated();
+        let is_new = self.step == Step::Create
+            || self.is_unrelated()
+            || (self.is_rebuilt && self.mode == Mode::Exact)
+            || is_from_store(&self.target_configs.own);
         let scope = match (self.is_against_rule(), is_new) {
             (true, true) => Scope::Narrowing,
             (true, false) => return None,
@@ -44,6 +48,8 @@ impl Surveyed {
             at_promotion: self.source_mark.promoted_acls.clone().filter(|_| self.is_back),
             promotion: self.source_mark.promotion,
             revoked: self.source_mark.revoked.clone(),
+            is_source_tiered: TopicTiering::is_set(&self.source_configs.own),
+            is_copy_tiered: TopicTiering::is_set(&self.target_configs.own),
             ..Copying::default()
         })
     }
@@ -62,8 +68,10 @@ impl<N: Network + Clone> Flow<N> {
             seen = settled(&self.state.borrow());
             let mut topics: Vec<_> = copied.values().filter_map(|it| it.copying()).collect();
             for topic in &mut topics {
-                if topic.scope == Scope::All && !self.state.borrow().follows(&topic.source) {
+                let state = self.state.borrow();
+                if topic.scope == Scope::All && !state.follows(&topic.source) {
                     topic.scope = Scope::Narrowing;
+                    topic.is_locked_out = state.is_locked_out(&topic.source);
                 }
             }
             let synced = Box::pin(self.change_acls(&mut clients, topics, true)).await;
@@ -101,7 +109,8 @@ impl<N: Network + Clone> Flow<N> {
                 let scope = Scope::Narrowing;
                 let is_protected = self.host.rule_for(&source, false) != Ok(None);
                 let source_id = mark.origin.rsplit('/').next().unwrap_or_default().to_owned();
-                let copying = Copying::default();
+                // The configs of that source are not read, so it may be tiered.
+                let copying = Copying { is_source_tiered: true, ..Copying::default() };
                 topics.push(Copying { source, source_id, copy, scope, is_protected, ..copying });
             }
         }
@@ -191,47 +200,86 @@ impl<N: Network + Clone> Flow<N> {
         if self.config.mode == Mode::Exact {
             stored = Box::pin(self.copied_acls(target)).await?;
         }
-        let is_unrecorded = |it: &Copying| it.scope == Scope::Changes && it.at_promotion.is_none();
-        if topics.iter().any(is_unrecorded) {
-            let mut given = Box::pin(self.copied_acls(source)).await?;
-            for topic in topics.iter_mut().filter(|it| is_unrecorded(it)) {
-                topic.given = given.remove(&topic.source).unwrap_or_default();
-            }
+        if topics.iter().any(|it| it.scope == Scope::Changes) {
+            Box::pin(self.check_first_site(source, target, &mut topics)).await?;
         }
         let topics = topics.into_iter().map(|it| it.with_list(&stored));
         let mut topics: Vec<_> = topics.filter(|it| it.may_have_steps(&ours)).collect();
         if topics.is_empty() {
             return Ok(Vec::new());
         }
-        // A command has just surveyed its sources, and must not wait for a lost quorum.
-        if self.config.mode == Mode::Exact && self.share.get().is_some() {
-            Box::pin(self.check_lineage(source, &mut topics)).await?;
-        }
         let theirs = read_acls(target).await?;
+        if self.config.mode == Mode::Exact {
+            let removes = |it: &Copying| !it.steps(&ours, &theirs).remove.is_empty();
+            Box::pin(self.check_lineage(source, &mut topics, removes)).await?;
+        }
         let steps: Vec<_> = topics.iter().map(|it| it.steps(&ours, &theirs)).collect();
+        for (topic, steps) in topics.iter().zip(&steps) {
+            if steps.begins_to_keep(stored.get(&topic.copy)) {
+                self.warn(format_args!(
+                    "{} keeps its ACLs, because {} has lost its metadata with the ACLs of {}",
+                    topic.copy, self.config.source.alias, topic.source
+                ));
+            }
+        }
         Ok(topics.into_iter().zip(steps).collect())
     }
 
-    /// Keeps a source that starts empty with its old cluster id from taking the readers of the copies.
+    /// Gives all ACLs to the topics that return to a first site which was rebuilt with its old cluster id and its tiered store.
+    async fn check_first_site(
+        &self,
+        source: &mut Cluster<N>,
+        target: &mut Cluster<N>,
+        topics: &mut [Copying],
+    ) -> Result<(), Error> {
+        let mut given = self.copied_acls(source).await?;
+        let mut lineage = None;
+        target.refresh(None).await?;
+        for topic in topics.iter_mut().filter(|it| it.scope == Scope::Changes) {
+            topic.given = given.remove(&topic.source).unwrap_or_default();
+            let before = Lineage::among(&topic.given);
+            if lineage.is_none() && !target.is_proof_of(&before, topic.is_copy_tiered) {
+                lineage = Some(target.lineage().await?);
+            }
+            let has_lost =
+                |now: &Lineage| !target.is_proof_of(&before, true) && now.has_lost(&before);
+            if topic.is_copy_tiered
+                && (topic.has_lost_given() || lineage.as_ref().is_some_and(has_lost))
+            {
+                topic.scope = Scope::All;
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps a source that was rebuilt with its old cluster id from taking the ACLs of the copies. It fails only if a copy
+    /// would lose an ACL, which `removes` tells, and the source's cluster does not answer.
     async fn check_lineage(
         &self,
         source: &mut Cluster<N>,
         topics: &mut [Copying],
+        removes: impl Fn(&Copying) -> bool,
     ) -> Result<(), Error> {
         source.refresh(None).await?;
-        let lineage = source.lineage().await;
-        for topic in topics {
+        let has_proof = |topic: &Copying| {
             let found = source.topics().get(&topic.source);
-            let has_source = found.is_some_and(|it| it.id.to_string() == topic.source_id);
-            if has_source && lineage.is_err() {
-                continue;
-            }
-            if topic.see_lineage(lineage.as_ref().map_err(Error::clone)?, has_source) {
-                self.log(format_args!(
-                    "warning: {} keeps its ACLs, because {} has lost its metadata with the topic {}",
-                    topic.copy, self.config.source.alias, topic.source
-                ));
-            }
+            found.is_some_and(|it| it.id.to_string() == topic.source_id)
+                && source.is_proof_of(&topic.lineage, topic.is_source_tiered)
+        };
+        let proofs: Vec<bool> = topics.iter().map(has_proof).collect();
+        let is_needed = topics.iter().zip(&proofs).any(|(it, has_proof)| !has_proof && removes(it));
+        let lineage = match self.share.get() {
+            Some(_) => source.lineage().await,
+            // A command must not wait for a lost quorum.
+            None if is_needed => self.in_time(source.lineage()).await,
+            None => return Ok(()),
+        };
+        if lineage.is_err() && !is_needed {
+            return Ok(());
+        }
+        let lineage = lineage?;
+        for (topic, has_proof) in topics.iter_mut().zip(proofs) {
+            topic.see_lineage(&lineage, has_proof);
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use flowstone_batch::{BatchError, Limits, records};
 use flowstone_client::{Cluster, Error, Network};
 
 use crate::lane::resume::is_same_batch;
-use crate::reader::{Batch, Reader, end_of};
+use crate::reader::{Batch, Reader, end_of, is_promotion};
 use crate::survey::Surveyed;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -102,10 +102,12 @@ impl<N: Network> Pair<'_, N> {
     }
 }
 
-/// `None` if the batches have no records at the same offsets.
+/// `None` if the batches have no records at the same offsets. A promotion and `flowstone tiered restore` may each have written a
+/// control record at one offset. That says nothing about the records before it.
 fn likeness((a, ours): &Batch, (b, theirs): &Batch) -> Result<Option<Likeness>, BatchError> {
     if a.count == 0
         || b.count == 0
+        || (is_promotion(a) && is_promotion(b) && a.crc != b.crc)
         || a.base_offset.max(b.base_offset) > a.last_offset().min(b.last_offset())
     {
         return Ok(None);

@@ -305,12 +305,23 @@ pub(crate) async fn forks(
         {
             fork = pair.first_difference(limit, true).await?.unwrap_or(limit);
         }
+        let is_later = topic.source_mark.promotion > topic.target_mark.promotion;
+        if is_later && fork + 1 == end && have_promotion_at(&mut pair, fork).await? {
+            continue;
+        }
         if fork < end {
             let batch = pair.1.seek(fork).next().await?.filter(|it| it.0.count > 0);
             forks.insert(index, (batch.map_or(fork, |it| fork.min(it.0.base_offset.0)), end));
         }
     }
     Ok(forks)
+}
+
+/// Whether both topics have the control record of a promotion at this offset. `flowstone tiered restore` has written that of
+/// the original.
+async fn have_promotion_at(pair: &mut Pair<'_, impl Network>, offset: i64) -> Result<bool, Error> {
+    Ok(pair.1.seek(offset).promotions(offset + 1).await? == [offset]
+        && pair.0.seek(offset).promotions(offset + 1).await? == [offset])
 }
 
 /// Whether the next batches are those of a promotion: abort markers, and a control batch outside of transactions.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use flowstone_client::{Cluster, Error, Network};
 use flowstone_protect::Fingerprint;
 use flowstone_types::{Instant, Timestamp};
-use flowstone_wire::Uuid;
+use flowstone_wire::{ErrorCode, Uuid};
 
 use crate::config::{FlowConfig, Mode};
 use crate::copied_acls::CopiedAcls;
@@ -307,6 +307,7 @@ impl<N: Network + Clone> Flow<N> {
             partition.pause(self.now(), RETRY_AFTER);
         } else {
             self.stop_partition(partition, error.to_string());
+            partition.lacks_permission = error.is(ErrorCode::TopicAuthorizationFailed);
         }
         self.change(|state| state.is_stale = true);
     }
@@ -320,6 +321,7 @@ impl<N: Network + Clone> Flow<N> {
             ));
         }
         partition.problem = Some(why);
+        partition.lacks_permission = false;
         partition.pause(self.now(), STOPPED_FOR);
     }
 

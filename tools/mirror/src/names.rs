@@ -99,7 +99,7 @@ impl Policy {
         ["mm2-exclusions", "internal"].join(&self.internal_separator)
     }
 
-    /// The topic that lists the copied ACLs of all mirror topics in a cluster.
+    /// The topic that lists the copied ACLs and group offsets of all mirror topics in a cluster.
     pub fn copied_acls(&self) -> String {
         ["mm2-acls", "internal"].join(&self.internal_separator)
     }

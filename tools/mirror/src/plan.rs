@@ -2,23 +2,27 @@
 //!
 //! No row needs consent: both commands leave each record where it is, or save it in a fork topic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use flowstone_client::mirror::MirrorState;
-use flowstone_client::{Error, Network};
+use flowstone_client::{Cluster, Error, Network};
 use flowstone_plan::{Access, Difference, Effect, Log, Rule, Subject, TopicState, differences};
 
 use crate::acls::read_acls;
 use crate::flow::{Clients, Flow};
+use crate::groups::all_groups;
 use crate::lane::resume::EARLIEST;
 use crate::names::is_purged;
+use crate::reader::ranges;
+use crate::state::Name;
 use crate::survey::Surveyed;
 
 /// The clock of this host may be so far behind a broker's.
 const CLOCK_SKEW_MS: i64 = 300_000;
 
 impl<N: Network + Clone> Flow<N> {
-    /// The ACLs that will differ, and the records that only the source has deleted.
+    /// The ACLs that will differ, the records that only one of the clusters has deleted, and the groups that have not read them.
     pub async fn differences(
         &self,
         clients: &mut Clients<N>,
@@ -32,8 +36,16 @@ impl<N: Network + Clone> Flow<N> {
             }
             rows => rows?,
         };
+        let mut lacked = BTreeMap::new();
         for topic in topics {
             rows.extend(self.revived_records(clients, topic).await?);
+            let offsets = lacked_offsets(clients, topic).await?;
+            rows.extend(self.lost_records(&mut clients.0, topic, &offsets).await?);
+            let named = |(index, it)| ((topic.source.name.clone(), index), (&*topic.name, it));
+            lacked.extend(offsets.into_iter().map(named));
+        }
+        if !lacked.is_empty() {
+            rows.extend(Box::pin(skipping_groups(&mut clients.0, &lacked)).await);
         }
         Ok(rows.into_iter().map(|row| Difference { needs_consent: false, ..row }).collect())
     }
@@ -109,8 +121,7 @@ impl<N: Network + Clone> Flow<N> {
         let starts = source.offsets(&topic.source.name, &topic.source.indices(), EARLIEST).await?;
         let mut indices = copy.indices();
         indices.retain(|index| starts.get(index).is_some_and(|start| *start > 0));
-        let now = self.host.wall_clock().0 + CLOCK_SKEW_MS;
-        let expired = topic.retention_ms().map_or(0, |ms| now.saturating_sub(ms).max(0));
+        let expired = self.expired_before(topic);
         let (mut before, mut after) = (TopicState::default(), TopicState::default());
         for (index, first) in target.offsets(&copy.name, &indices, expired).await? {
             if let Some(&start) = starts.get(&index).filter(|start| (0..**start).contains(&first)) {
@@ -120,4 +131,76 @@ impl<N: Network + Clone> Flow<N> {
         }
         Ok(differences(&topic.name, &before, &after))
     }
+
+    /// The records among the `lacked` offsets that `retention.ms` of the source would still keep.
+    async fn lost_records(
+        &self,
+        source: &mut Cluster<N>,
+        topic: &Surveyed,
+        lacked: &BTreeMap<i32, Range<i64>>,
+    ) -> Result<Vec<Difference>, Error> {
+        let indices: Vec<i32> = lacked.keys().copied().collect();
+        let (mut before, mut after) = (TopicState::default(), TopicState::default());
+        let expired = self.expired_before(topic);
+        for (index, first) in source.offsets(&topic.source.name, &indices, expired).await? {
+            if let Some(offsets) = lacked.get(&index).filter(|it| it.contains(&first)) {
+                before.logs.insert(index, Log::new(first, offsets.end));
+                after.logs.insert(index, Log::new(offsets.end, offsets.end));
+            }
+        }
+        Ok(differences(&topic.name, &before, &after))
+    }
+
+    /// The source's retention may have deleted the records before this time.
+    fn expired_before(&self, topic: &Surveyed) -> i64 {
+        let now = self.host.wall_clock().0 + CLOCK_SKEW_MS;
+        topic.retention_ms().map_or(0, |ms| now.saturating_sub(ms).max(0))
+    }
+}
+
+/// The source's offsets below the target's log start, for each partition that has some.
+async fn lacked_offsets(
+    (source, target): &mut Clients<impl Network>,
+    topic: &Surveyed,
+) -> Result<BTreeMap<i32, Range<i64>>, Error> {
+    let Some(copy) = topic.target.as_ref().filter(|_| !is_purged(&topic.source.name)) else {
+        return Ok(BTreeMap::new());
+    };
+    let starts = target.offsets(&copy.name, &copy.indices(), EARLIEST).await?;
+    let mut indices = topic.source.indices();
+    indices.retain(|index| starts.get(index).is_some_and(|start| *start > 0));
+    let all = ranges(source, &topic.source.name, &indices).await?.into_iter();
+    let lacked = all.map(|(index, start, end)| (index, start..end.min(starts[&index])));
+    Ok(lacked.filter(|(_, offsets)| !offsets.is_empty()).collect())
+}
+
+/// A row for each group that would skip records which the source still has. `lacked` has the name of each partition's topic in the
+/// target, and the offsets that this topic lacks.
+async fn skipping_groups(
+    source: &mut Cluster<impl Network>,
+    lacked: &BTreeMap<Name, (&str, Range<i64>)>,
+) -> Vec<Difference> {
+    let (groups, failure) = all_groups(source, |_| true).await;
+    let mut rows = Vec::new();
+    for (group, offsets) in groups {
+        for (name, committed) in offsets {
+            let Some((topic, lacked)) = lacked.get(&name) else { continue };
+            let next = committed.offset.max(lacked.start);
+            rows.extend(lacked.contains(&next).then(|| Difference {
+                topic: (*topic).to_owned(),
+                subject: Subject::Offset(group.name.clone(), name.1),
+                before: Some(committed.offset.to_string()),
+                after: Some(lacked.end.to_string()),
+                effect: Effect::Loses,
+                offsets: Some(lacked.end - next),
+                needs_consent: false,
+            }));
+        }
+    }
+    if let Some(error) = failure {
+        let topics: BTreeSet<&str> = lacked.values().map(|it| it.0).collect();
+        let why = error.to_string();
+        rows.extend(topics.into_iter().map(|it| Difference::unknown(it, Subject::Offsets, &why)));
+    }
+    rows
 }

@@ -52,23 +52,24 @@ impl<N: Network + Clone> Flow<N> {
             .into()
     }
 
-    /// Gives a problem to each of these partitions that a running process has stopped. Returns what the partitions cannot show.
+    /// Gives a problem to each of these partitions that a running process has stopped. Returns what the partitions cannot show:
+    /// the other stops, or why the stops are not known.
     pub async fn find_stops(
         &self,
         topics: &[Surveyed],
         partitions: &mut [Vec<PartitionStatus>],
-    ) -> Vec<String> {
+    ) -> Result<Vec<String>, String> {
         if !topics.iter().any(|it| matches!(it.step, Step::Create | Step::Copy)) {
-            return Vec::new();
+            return Ok(Vec::new());
         }
         let name = &self.config.group;
         let group = match self.in_time(Box::pin(self.own_group())).await {
             Ok(group) if group.members.is_empty() => {
-                return vec![format!("no mirror runs: the group {name} has no members")];
+                return Err(format!("no mirror runs: the group {name} has no members"));
             }
             Ok(group) if is_stable(&group) => group,
-            Ok(_) => return vec![format!("stops are not known while the group {name} rebalances")],
-            Err(error) => return vec![format!("stops are not known: {error}")],
+            Ok(_) => return Err(format!("stops are not known while the group {name} rebalances")),
+            Err(error) => return Err(format!("stops are not known: {error}")),
         };
         let mut stops = BTreeMap::new();
         let mut unlisted = 0_u64;
@@ -92,7 +93,7 @@ impl<N: Network + Clone> Flow<N> {
         unshown.extend(
             (unlisted > 0).then(|| format!("{unlisted} further stops are not listed; {SEE_LOG}")),
         );
-        unshown
+        Ok(unshown)
     }
 
     /// Why these topics would circle: a running mirror of any file copies them back from the target. A mirror whose group
@@ -147,7 +148,7 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<T, Error> {
         let late = async {
             self.sleep(READ_WITHIN).await;
-            Err(Error::Invalid("the group's coordinator has not answered in time".to_owned()))
+            Err(Error::Invalid("the cluster has not answered in time".to_owned()))
         };
         race(read, late).await
     }

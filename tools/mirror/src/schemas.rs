@@ -58,10 +58,13 @@ impl<N: Network + Clone> Flow<N> {
             || (is_exact && !has_renamed_copy && self.host.rule_for(SCHEMAS, true) == Ok(None));
         // The flow for a return selects the copies by their renamed form, such as `plant\..*`.
         let may_return = is_exact && config.topics.selects(&renamed_back);
-        let mut in_target = InTarget::Other;
-        if may_keep_name && (is_selected || may_return) {
-            in_target = self.schemas_in_target(source, target).await?;
-        }
+        let in_target = if may_keep_name && (is_selected || may_return) {
+            self.schemas_in_target(source, target).await?
+        } else if is_exact && self.schemas_in_target(source, target).await == Ok(InTarget::Owned) {
+            InTarget::Owned
+        } else {
+            InTarget::Other
+        };
         let kept = Placement { name: Some(SCHEMAS.to_owned()), remark: None };
         let mut placement = match in_target {
             InTarget::Related => kept,
@@ -79,9 +82,20 @@ impl<N: Network + Clone> Flow<N> {
                 "{alias} has its own topic of that name, or the mirror lacks the permissions for it"
             )),
         };
-        // That registry has other schemas under the ids of the copied records.
-        if let Some(remark) = &mut placement.remark {
-            remark.is_fault |= in_target == InTarget::Owned && is_exact && is_selected;
+        if let Some(remark) = &mut placement.remark
+            && in_target == InTarget::Owned
+            && is_exact
+        {
+            let why = format!(
+                "{alias} runs its own schema registry, so consumers there would decode copied records with wrong schemas. If the copied topics use no schemas, or their consumers use the registry of {}, add {SCHEMAS} to topics.exclude",
+                config.source.alias
+            );
+            *remark = match &placement.name {
+                Some(name) => LeftOut::remark(SCHEMAS, format!("is copied as {name}, but {why}")),
+                None => LeftOut::remark(SCHEMAS, why),
+            };
+            remark.state = placement.name.is_none().then_some("refused");
+            remark.is_fault = true;
         }
         Ok(placement)
     }

@@ -59,6 +59,13 @@ impl State {
     pub fn follows(&self, topic: &str) -> bool {
         self.topics.contains_key(topic) && self.of_topic(topic).all(|it| it.borrow().follows())
     }
+
+    /// Whether only a missing permission keeps its partitions from following the source.
+    pub fn is_locked_out(&self, topic: &str) -> bool {
+        let all = || self.of_topic(topic).map(|it| it.borrow());
+        all().any(|it| it.problem.is_some())
+            && all().all(|it| it.problem.is_none() || it.lacks_permission)
+    }
 }
 
 /// The transactional producer of `mode = copy`.
@@ -118,6 +125,8 @@ pub struct Partition {
     pub generation: u64,
     /// Why it is stopped.
     pub problem: Option<String>,
+    /// Whether that problem is a missing permission.
+    pub lacks_permission: bool,
     /// The next fetch.
     pub read: Position,
     /// The end of the last write. It is below `read` if the source has deleted the offsets between.
@@ -176,6 +185,7 @@ impl Partition {
             resume_at: Some(Instant(0)),
             generation: 0,
             problem: None,
+            lacks_permission: false,
             read: Position::at(0),
             sent_end: 0,
             copied: None,

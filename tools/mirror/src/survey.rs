@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_client::mirror::{MirrorState, SCHEMAS, state_of};
+use flowstone_client::mirror::{MirrorState, SCHEMAS, is_from_store, state_of};
 use flowstone_client::{Cluster, Configs, Error, Network, Topic, TopicConfigs};
 use flowstone_wire::Uuid;
 
@@ -39,6 +39,7 @@ pub struct Surveyed {
     pub rule: Option<String>,
     /// What the mirror does with it.
     pub step: Step,
+    pub(crate) mode: Mode,
     pub(crate) source_mark: Mark,
     pub(crate) target_mark: Mark,
     /// The source's topic was promoted in place of a topic of the target.
@@ -105,7 +106,7 @@ impl Surveyed {
     }
 
     /// The first offset below the source's `start` that a copy needs. `None` if the copy, which ends at `end`, lacks no such offset.
-    pub(crate) fn gap(&self, index: i32, end: i64, start: i64) -> Option<i64> {
+    pub fn gap(&self, index: i32, end: i64, start: i64) -> Option<i64> {
         let next = self.source_mark.next_record(index, end);
         (next < start && !is_purged(&self.source.name)).then_some(next)
     }
@@ -319,6 +320,7 @@ impl<N: Network + Clone> Flow<N> {
                 name: name.clone(),
                 rule: None,
                 step: Step::Create,
+                mode: config.mode,
                 is_back: (returns || is_fenced) && was_promoted,
                 source_mark,
                 target_mark,
@@ -433,6 +435,7 @@ impl<N: Network + Clone> Flow<N> {
             && mark.cluster().is_some_and(|id| topic.identity.starts_with(id))
             && !mark.names(&topic.source);
         let is_own = mark.origin == topic.identity;
+        let is_from_store = is_from_store(&topic.target_configs.own);
         let is_promoted = matches!(state, MirrorState::Promoting | MirrorState::Promoted)
             || matches!(mark.stage, Some(Stage::Closing | Stage::Fenced));
         let refused = |why: &str| Step::Refused(format!("{name} in {target} {why}"));
@@ -457,7 +460,12 @@ impl<N: Network + Clone> Flow<N> {
             (Mode::Exact, _) if returns && !has_mirror_topics => refused(
                 "cannot become a mirror topic, because its cluster has none. Set mode = copy for this flow: the mirror then copies the records that were written after the promotion",
             ),
-            (Mode::Exact, _) if returns && (state.is_writable() || is_fenced) => Step::Return,
+            (Mode::Exact, _) if returns && (state.is_writable() || is_fenced || is_from_store) => {
+                Step::Return
+            }
+            (Mode::Exact, _) if is_from_store => refused(
+                "comes from tiered storage, and waits for the rest of its records. Run `flowstone mirror promote --force` in the other site first, or `flowstone backup restore` in this one",
+            ),
             (Mode::Exact, _) if is_abandoned => {
                 Step::Refused(Self::abandoned(name, (target, source)))
             }
@@ -496,6 +504,7 @@ mod tests {
             identity: "c/t".to_owned(),
             rule: None,
             step,
+            mode: Mode::Exact,
             source_mark,
             target_mark,
             returns,

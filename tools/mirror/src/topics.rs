@@ -28,8 +28,10 @@ const DONE_BY_ANOTHER: [ErrorCode; 2] =
     [ErrorCode::TopicAlreadyExists, ErrorCode::InvalidPartitions];
 /// How often the target is asked for returns between two surveys. A failback waits for that, with its clients stopped.
 const RETURNS_EVERY: Duration = Duration::from_secs(5);
-/// Records in one batch of an internal topic.
-const RECORDS_AT_ONCE: usize = 50;
+/// A batch of an internal topic takes no further record once it has so many bytes.
+const BATCH_BYTES: usize = 128 << 10;
+/// A record takes at most so many bytes besides its key and its value.
+const RECORD_BYTES: usize = 32;
 
 impl<N: Network + Clone> Flow<N> {
     /// Starts a task in `lanes` for each pair of leaders.
@@ -415,8 +417,16 @@ pub(crate) async fn write_internal(
         internal_topic(cluster, topic, 1, factor).await?;
         Producer::new(cluster, topic, Acks::All, Codec::None).await?
     };
-    for records in records.chunks(RECORDS_AT_ONCE) {
-        sending.send(cluster, &BTreeMap::from([(0, records.to_vec())])).await?;
+    let mut records = records.into_iter().peekable();
+    while records.peek().is_some() {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while let Some(record) = records.next_if(|_| bytes < BATCH_BYTES) {
+            bytes +=
+                RECORD_BYTES + record.key.iter().chain(&record.value).map(Vec::len).sum::<usize>();
+            batch.push(record);
+        }
+        sending.send(cluster, &BTreeMap::from([(0, batch)])).await?;
     }
     *producer = Some(sending);
     Ok(())

@@ -2,14 +2,14 @@
 //!
 //! Both may have the old cluster id, because a template sets that id. No deletion gives the controllers other directories,
 //! shortens the metadata log, or replaces `__consumer_offsets`. A repair or new controllers do some of that, but keep the
-//! topics. So ask only if the topics in question are gone.
+//! topics. So ask only if no topic proves that the metadata has survived.
 
 use std::collections::BTreeSet;
 
 use flowstone_types::{CLUSTER_METADATA, CONSUMER_OFFSETS};
 use flowstone_wire::messages::DescribeQuorumRequest;
 use flowstone_wire::messages::describe_quorum_request::{PartitionData, TopicData};
-use flowstone_wire::{Uuid, topic_name};
+use flowstone_wire::{ErrorCode, Uuid, topic_name};
 
 use crate::{Cluster, Error, Network, check};
 
@@ -19,6 +19,8 @@ const DIRECTORY: &str = "directory ";
 const REACHED: &str = "reached ";
 /// Precedes the topic id of `__consumer_offsets`.
 const OFFSETS_TOPIC: &str = "offsets ";
+/// The client may not describe `__consumer_offsets`.
+const OFFSETS_HIDDEN: &str = "hides offsets";
 
 /// The facts that a cluster has shown about its metadata. Backups and mirrors store these texts.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -39,14 +41,15 @@ impl Lineage {
         let is_formatted =
             !directories.is_empty() && !former.is_empty() && directories.is_disjoint(&former);
         let is_shorter = self.reached().zip(before.reached()).is_some_and(|(now, then)| now < then);
-        let lacks_offsets = !before.facts(OFFSETS_TOPIC).is_subset(&self.facts(OFFSETS_TOPIC));
+        let lacks_offsets = !self.0.contains(OFFSETS_HIDDEN)
+            && !before.facts(OFFSETS_TOPIC).is_subset(&self.facts(OFFSETS_TOPIC));
         is_formatted || is_shorter || lacks_offsets
     }
 
     /// The same facts, with an offset that changes only when the log has doubled.
     #[must_use]
     pub fn rounded(&self) -> Self {
-        let others = self.0.iter().filter(|it| !it.starts_with(REACHED)).cloned();
+        let others = Self::among(&self.0).0.into_iter().filter(|it| !it.starts_with(REACHED));
         let power = self.reached().and_then(u64::checked_ilog2);
         Self(others.chain(power.map(|it| format!("{REACHED}{}", 1_u64 << it))).collect())
     }
@@ -61,13 +64,26 @@ impl Lineage {
 }
 
 impl<N: Network> Cluster<N> {
-    /// The cluster's facts. The caller has just read all topics. Without Describe on the cluster, or with ZooKeeper,
-    /// `__consumer_offsets` is the only fact.
+    /// Whether a topic that still has its id proves that the metadata of `before` has survived. `flowstone tiered restore` gives
+    /// a new cluster the id of a tiered topic, but not that of `__consumer_offsets`. The caller has just read all topics.
+    pub fn is_proof_of(&self, before: &Lineage, is_tiered: bool) -> bool {
+        let offsets = self.topics().get(CONSUMER_OFFSETS).map(|it| it.id.to_string());
+        !is_tiered || offsets.is_some_and(|id| before.facts(OFFSETS_TOPIC).contains(&*id))
+    }
+
+    /// The cluster's facts. Without Describe on the cluster, or with ZooKeeper, `__consumer_offsets` is the only fact.
     pub async fn lineage(&mut self) -> Result<Lineage, Error> {
         let mut facts = match self.metadata_log().await {
             Err(error) if error.may_pass() => return Err(error),
             facts => facts.unwrap_or_default(),
         };
+        match self.refresh(Some(&[CONSUMER_OFFSETS.to_owned()])).await {
+            Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {
+                facts.insert(OFFSETS_HIDDEN.to_owned());
+            }
+            Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => {}
+            read => read?,
+        }
         let offsets = self.topics().get(CONSUMER_OFFSETS);
         facts.extend(offsets.map(|it| format!("{OFFSETS_TOPIC}{}", it.id)));
         Ok(Lineage(facts))
@@ -99,7 +115,7 @@ mod tests {
     use super::*;
 
     fn lineage(facts: &str) -> Lineage {
-        Lineage::among(&facts.split(", ").map(str::to_owned).collect())
+        Lineage(facts.split(", ").map(str::to_owned).collect())
     }
 
     #[test]
@@ -111,6 +127,7 @@ mod tests {
             ("directory a, reached 10", "directory a, reached 9", true),
             ("offsets x", "offsets y", true),
             ("offsets x", "", true),
+            ("offsets x", "hides offsets", false),
             ("", "directory a, reached 1, offsets x", false),
             ("directory a, reached 9, offsets x", "offsets x", false),
         ] {
@@ -121,7 +138,8 @@ mod tests {
     #[test]
     fn a_rounded_offset_is_never_higher() {
         let rounded = |facts| lineage(facts).rounded();
-        assert_eq!(rounded("directory a, reached 1023, 0a"), lineage("directory a, reached 512"));
+        assert_eq!(rounded("directory a, reached 1023"), lineage("directory a, reached 512"));
         assert_eq!(rounded("reached 0"), Lineage::default());
+        assert_eq!(Lineage::among(&lineage("reached 1, 0a").0), lineage("reached 1"));
     }
 }

@@ -19,6 +19,19 @@ use crate::{Cluster, Configs, Error, IsolationLevel, Network, Topic, check};
 /// The timestamp of ListOffsets for the end of a log.
 const LATEST: i64 = -1;
 
+/// The source of a topic that `flowstone tiered restore --read-only` has created. A backup or a mirror continues that topic.
+pub const FROM_STORE: &str = "tiered storage";
+
+/// Whether the topic with these configs has only the records of a tiered store, and waits for later ones.
+pub fn is_from_store(configs: &Configs) -> bool {
+    matches!(state_of(configs), (state, FROM_STORE) if !state.is_writable())
+}
+
+/// Whether this source is a topic in another cluster, and neither a backup nor a tiered store.
+pub fn names_cluster(source: &str) -> bool {
+    source.contains('/')
+}
+
 /// The configs that make a topic a mirror of `source`. Apache Kafka refuses them, and so does a cluster with an older broker.
 pub fn marking(source: &str) -> Configs {
     let configs =

@@ -1,21 +1,24 @@
 //! The offsets of consumer groups and share groups: MirrorMaker 2's checkpoints, and commits in the target.
 //!
-//! An offset in the target is never ahead of the records that the group has read. In `mode = exact` it follows the source's
-//! in both directions until the promotion. The promotion and `mode = copy` only move it forward. A group that has members in
-//! the target is left alone.
+//! An offset in the target is never ahead of the records that the group has read. In `mode = exact` it also goes back, if the group
+//! has moved in the source (`agreed.rs`). `mode = copy` only moves it forward. A group that has members in the target is left
+//! alone.
 
+mod agreed;
 mod of_topics;
 mod requests;
 
 pub(crate) use of_topics::{carry_offsets, groups_in, has_members};
-pub(crate) use requests::following;
+pub(crate) use requests::{following, groups as all_groups};
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flowstone_client::{Cluster, Committed, Configs, Error, GroupOffsets, Network, Producer};
 use flowstone_wire::ErrorCode;
 
+use self::agreed::{Agreed, origins};
 use crate::config::Mode;
 use crate::flow::{Flow, STOPPED_FOR};
 use crate::lane::resume::LATEST;
@@ -42,18 +45,6 @@ struct Translated {
     share_configs: Option<Result<Configs, Error>>,
 }
 
-impl Translated {
-    /// Whether the group may go back in the target. One that rests in the source may have moved to the target, so only a
-    /// change since `before` takes it back. In a topic that has `returned`, it may have stayed in the target all along.
-    fn rewinds(&self, before: Option<&Self>, returned: &BTreeSet<String>) -> bool {
-        if !self.offsets.keys().any(|(topic, _)| returned.contains(topic)) {
-            return before != Some(self);
-        }
-        let earlier = |name| before?.offsets.get(name);
-        self.offsets.iter().any(|(name, now)| earlier(name).is_some_and(|it| it.0 != now.0))
-    }
-}
-
 impl<N: Network + Clone> Flow<N> {
     pub(crate) async fn copy_groups(&self, every: Duration) {
         let mut source = self.clients().0;
@@ -61,31 +52,46 @@ impl<N: Network + Clone> Flow<N> {
         // The groups of the last round, and whether the target has their offsets. So most quiet groups cost no request there.
         let mut last: BTreeMap<String, (Translated, bool)> = BTreeMap::new();
         let mut turn = 0;
+        let mut agreed = Agreed::default();
+        let mut recorder = self.clients().1;
+        let rewinds = self.config.mode == Mode::Exact && self.config.every.group_offsets.is_some();
         self.change(|state| state.groups_synced = Some(self.host.wall_clock()));
         loop {
             let has_copied = last.values().any(|(_, is_copied)| *is_copied);
             self.sleep(if has_copied { every } else { every.min(STOPPED_FOR) }).await;
             let translate = |name: &_, offset| self.translate(name, offset);
-            let (groups, mut failure) =
+            let Found { groups, listed, mut failure } =
                 read_groups(&mut source, |it| self.config.groups.selects(it), translate).await;
+            let origins = origins(self.state.borrow().topics.values().map(|it| &**it));
+            if rewinds && let Err(error) = Box::pin(self.read_agreed(&mut agreed, origins)).await {
+                self.warn(format_args!(
+                    "the offsets that were copied before are not known: {error}"
+                ));
+            }
+            if failure.is_none() {
+                agreed.keep_only(&listed);
+            }
             let before = std::mem::take(&mut last);
             let mut due = Vec::new();
-            let returned = self.returned_topics();
             turn = if turn < groups.len() { turn } else { 0 };
             for (at, (name, group)) in groups.into_iter().enumerate() {
                 let old = before.get(&name);
                 let has_turn = (turn..turn + QUIET_GROUPS_AT_ONCE).contains(&at);
-                if matches!(old, Some((old, true)) if *old == group) && !has_turn {
+                let moved = agreed.moved(&name, &group);
+                if matches!(old, Some((old, true)) if *old == group)
+                    && !has_turn
+                    && moved.is_empty()
+                {
                     last.insert(name, (group, true));
                 } else {
-                    due.push((group.rewinds(old.map(|it| &it.0), &returned), (name, group)));
+                    due.push((moved, (name, group)));
                 }
             }
             turn += QUIET_GROUPS_AT_ONCE;
             let shares = targets.iter_mut().zip(divided(&due)).map(async |(target, groups)| {
                 let mut results = Vec::new();
-                for (rewinds, group) in groups {
-                    results.push((group, self.copy_group(target, group, *rewinds).await));
+                for (moved, group) in groups {
+                    results.push((group, self.copy_group(target, group, moved).await));
                     if matches!(results.last(), Some((_, Err(error))) if error.ends_connection()) {
                         break;
                     }
@@ -94,9 +100,15 @@ impl<N: Network + Clone> Flow<N> {
             });
             for ((name, group), result) in join_all(shares, usize::MAX).await.concat() {
                 match result {
-                    Ok(is_copied) => _ = last.insert(name.clone(), (group.clone(), is_copied)),
+                    Ok(is_copied) => {
+                        agreed.note(name, group);
+                        last.insert(name.clone(), (group.clone(), is_copied));
+                    }
                     Err(error) => failure = Some(error),
                 }
+            }
+            if let Err(why) = Box::pin(self.store_agreed(&mut agreed, &mut recorder)).await {
+                self.warn(why);
             }
             match failure {
                 Some(error) => {
@@ -105,12 +117,6 @@ impl<N: Network + Clone> Flow<N> {
                 None => self.change(|state| state.groups_synced = Some(self.host.wall_clock())),
             }
         }
-    }
-
-    /// The target's topics that were in use before their sources were promoted.
-    fn returned_topics(&self) -> BTreeSet<String> {
-        let state = self.state.borrow();
-        state.topics.values().filter(|it| it.is_back).map(|it| it.name.clone()).collect()
     }
 
     fn translate(&self, name: &Name, offset: i64) -> Option<(Name, i64)> {
@@ -155,16 +161,24 @@ impl<N: Network + Clone> Flow<N> {
         } else {
             "sync.group.offsets.enabled is false"
         };
-        for group in read_groups(&mut source, |it| !is_copied(it), translate).await.0.keys() {
+        for group in read_groups(&mut source, |it| !is_copied(it), translate).await.groups.keys() {
             note(format!("the offsets of group {group} are not copied: {why}"));
         }
-        let (groups, failure) = read_groups(&mut source, is_copied, translate).await;
+        let Found { groups, failure, .. } = read_groups(&mut source, is_copied, translate).await;
         let groups = Vec::from_iter(groups);
+        let mut agreed = Agreed::default();
+        if !groups.is_empty()
+            && let Err(error) = Box::pin(self.read_agreed(&mut agreed, origins(topics))).await
+        {
+            note(format!("the offsets that were copied before are not known: {error}"));
+        }
+        let known = &agreed;
         let shares = divided(&groups).map(|groups| async move {
             let mut target = self.clients().1;
             for group in groups {
+                let moved = known.moved(&group.0, &group.1);
                 let commit = async |target: &mut _| {
-                    commit(target, group, Commit::Final { is_dry }, note).await
+                    commit(target, group, (Commit::Final { is_dry }, &moved), note).await
                 };
                 if !target.retry(target.timeout, commit).await? {
                     note(format!(
@@ -176,6 +190,12 @@ impl<N: Network + Clone> Flow<N> {
             Ok(())
         });
         let committed: Result<(), Error> = join_all(shares, usize::MAX).await.into_iter().collect();
+        if committed.is_ok() && !is_dry {
+            for (name, group) in &groups {
+                agreed.note(name, group);
+            }
+            Box::pin(self.store_agreed(&mut agreed, &mut target)).await.unwrap_or_else(note);
+        }
         failure.filter(|_| is_enabled).map_or(committed, Err)
     }
 
@@ -184,7 +204,7 @@ impl<N: Network + Clone> Flow<N> {
         &self,
         (target, producer): &mut (Cluster<N>, Option<Producer>),
         translated: &(String, Translated),
-        rewinds: bool,
+        moved: &BTreeSet<Name>,
     ) -> Result<bool, Error> {
         let config = &self.config;
         let (group, Translated { offsets, share_configs }) = translated;
@@ -199,22 +219,32 @@ impl<N: Network + Clone> Flow<N> {
         }
         if config.every.group_offsets.is_some() {
             let kind = match config.mode {
-                Mode::Exact => Commit::UntilPromotion { rewinds },
+                Mode::Exact => Commit::UntilPromotion,
                 Mode::Copy => Commit::Forward,
             };
-            return commit(target, translated, kind, &|why| self.warn(why)).await;
+            return commit(target, translated, (kind, moved), &|why| self.warn(why)).await;
         }
         Ok(true)
     }
 }
 
-/// The wanted groups that have offsets in copied partitions, and the last error if some are missing.
+/// The wanted groups of the source.
+struct Found {
+    /// Those that have offsets in copied partitions.
+    groups: BTreeMap<String, Translated>,
+    /// The names of all that have offsets.
+    listed: BTreeSet<String>,
+    /// The last error, if some are missing.
+    failure: Option<Error>,
+}
+
 async fn read_groups(
     source: &mut Cluster<impl Network>,
     is_wanted: impl Fn(&str) -> bool,
     translate: impl Fn(&Name, i64) -> Option<(Name, i64)>,
-) -> (BTreeMap<String, Translated>, Option<Error>) {
+) -> Found {
     let (groups, failure) = requests::groups(source, is_wanted).await;
+    let listed = groups.iter().filter(|it| !it.1.is_empty()).map(|it| it.0.name.clone()).collect();
     let mut all = BTreeMap::new();
     for (group, offsets) in groups {
         let offsets = offsets.into_iter().filter_map(|(name, Committed { offset, metadata })| {
@@ -228,7 +258,7 @@ async fn read_groups(
             all.insert(group.name, Translated { offsets, share_configs });
         }
     }
-    (all, failure)
+    Found { groups: all, listed, failure }
 }
 
 /// The groups of each client of the target.
@@ -236,22 +266,23 @@ pub(crate) fn divided<T>(groups: &[T]) -> impl Iterator<Item = &[T]> {
     groups.chunks(groups.len().div_ceil(CLIENTS_MAX).max(GROUPS_PER_CLIENT_MIN))
 }
 
-/// Which offsets of the target a commit replaces.
+/// Who commits.
 #[derive(Clone, Copy)]
 enum Commit {
-    /// The lower ones.
+    /// `mode = copy`.
     Forward,
-    /// Those in topics that still follow. A process may not have seen a promotion yet.
-    UntilPromotion { rewinds: bool },
-    /// The lower ones. A higher one is named: the group may have run only in the target.
+    /// `mode = exact`, in the topics that still follow. A process may not have seen a promotion yet.
+    UntilPromotion,
+    /// A promotion. It names each group that is further in the target.
     Final { is_dry: bool },
 }
 
-/// Returns false if the group has members in the target. `warn` gets what the group does not get.
+/// Returns false if the group has members in the target. It goes back only in the `moved` partitions. `warn` gets what the group
+/// does not get.
 async fn commit(
     target: &mut Cluster<impl Network>,
     (group, Translated { offsets, share_configs }): &(String, Translated),
-    kind: Commit,
+    (kind, moved): (Commit, &BTreeSet<Name>),
     warn: &dyn Fn(String),
 ) -> Result<bool, Error> {
     let coordinator = target.coordinator(group).await?;
@@ -269,18 +300,25 @@ async fn commit(
     };
     let mut wanted: GroupOffsets =
         offsets.iter().map(|(name, (_, new))| (name.clone(), new.clone())).collect();
-    if matches!(kind, Commit::UntilPromotion { .. }) {
+    if matches!(kind, Commit::UntilPromotion) {
         let topics = following(target, wanted.keys().map(|name| &name.0)).await?;
         wanted.retain(|name, _| topics.contains(&name.0));
     }
     if let Commit::Final { is_dry } = kind {
-        let kept = wanted.iter().filter_map(|(name, new)| {
-            let old = present.get(name).filter(|old| old.offset > new.offset)?;
-            Some(format!("{} instead of {} in {}-{}", old.offset, new.offset, name.0, name.1))
-        });
-        let all = kept.collect::<Vec<_>>().join(", ");
-        if !all.is_empty() {
+        let further = |goes_back: bool| {
+            let all = wanted.iter().filter(|(name, _)| moved.contains(*name) == goes_back);
+            let named = all.filter_map(|(name, new)| {
+                let old = present.get(name).filter(|old| old.offset > new.offset)?.offset;
+                let (gets, other) = if goes_back { (new.offset, old) } else { (old, new.offset) };
+                Some(format!("{gets} instead of {other} in {}-{}", name.0, name.1))
+            });
+            Some(named.collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty())
+        };
+        if let Some(all) = further(false) {
             warn(format!("group {group} is further in the target, and keeps its offset {all}"));
+        }
+        if let Some(all) = further(true) {
+            warn(format!("group {group} has moved in the source, and goes back to offset {all}"));
         }
         if is_dry {
             return Ok(true);
@@ -295,9 +333,13 @@ async fn commit(
             set => set?,
         }
     }
-    let rewinds = matches!(kind, Commit::UntilPromotion { rewinds: true });
+    let takes_metadata = !matches!(kind, Commit::Forward);
     wanted.retain(|name, new| {
-        present.get(name).is_none_or(|old| old.offset < new.offset || (rewinds && old != new))
+        present.get(name).is_none_or(|old| match old.offset.cmp(&new.offset) {
+            Ordering::Less => true,
+            Ordering::Equal => takes_metadata && old != new,
+            Ordering::Greater => moved.contains(name),
+        })
     });
     if wanted.is_empty() {
         return Ok(true);

@@ -1,6 +1,7 @@
 """Two sites and `flowstone mirror` between them."""
 
 import contextlib
+import json
 import signal
 import socket
 import subprocess
@@ -124,11 +125,20 @@ class Mirror:
         """The message of a command that fails."""
         return self.cli.fails(f"{line} -c {self.file}", status)
 
+    def status(self, options: str = "") -> list[dict[str, str | int | None]]:
+        """The rows of `status`. It must fail if one of them needs an operator."""
+        done = self.cli.run(f"status {options} -c {self.file} --json")
+        assert done.stdout, done.stderr
+        rows: list[dict[str, str | int | None]] = json.loads(done.stdout)
+        is_faulty = any(row["state"] in ("stopped", "gap", "ahead", "forked", "refused") for row in rows)
+        assert done.returncode in ((1,) if is_faulty else (0, 1)), done.stderr
+        return rows
+
     def has_caught_up(self) -> bool:
         # `status` costs a process and a survey of both clusters, so it waits until the mirror copies.
         if self.process and self.process.poll() is None and b": copying " not in self.log.read_bytes()[self.log_start :]:
             return False
-        rows = [row for row in self.rows("status") if row["lag"] is not None and "heartbeats" not in str(row["topic"])]
+        rows = [row for row in self.status() if row["lag"] is not None and "heartbeats" not in str(row["topic"])]
         return bool(rows) and all(row["state"] == "mirrored" and row["lag"] == 0 for row in rows)
 
     def has_logged(self, text: str) -> bool:

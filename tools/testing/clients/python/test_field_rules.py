@@ -269,8 +269,8 @@ def test_every_named_topic_has_a_row(sites, new_mirror, name):
         sites[0].cli(f"topics create {topic}")
     mirror = new_mirror(keys={"topics": ", ".join([name, *states])})
     copy_all(mirror)
-    for command, status in (("plan", 1), ("status", 0)):
-        assert {row["topic"]: row["state"] for row in mirror.rows(command, status)} == states | {name: "mirrored"}
+    for command in ("plan", "status"):
+        assert {row["topic"]: row["state"] for row in mirror.rows(command, 1)} == states | {name: "mirrored"}
     assert "Nothing is promoted" in mirror.fails("promote --all", 1)
     for text in (mirror.log.read_text(), mirror.fails("promote --all --force", 0)):
         assert all(f"{topic} is not copied" in text for topic in states)

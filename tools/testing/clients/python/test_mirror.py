@@ -427,8 +427,8 @@ def test_the_status_shows_a_topic_that_the_mirror_cannot_create(with_acls: list[
     a(f"topics create {name}")
     mirror.start()
     try:
-        eventually(lambda: [row["state"] for row in mirror.rows("status")] == ["stopped"])
-        assert "INVALID_REPLICATION_FACTOR" in mirror.fails("status", 0)
+        eventually(lambda: [row["state"] for row in mirror.status()] == ["stopped"])
+        assert "INVALID_REPLICATION_FACTOR" in mirror.fails("status", 1)
         assert name not in b.run("topics list").stdout
     finally:
         mirror.stop(signal.SIGKILL)
@@ -440,7 +440,7 @@ def test_the_status_shows_each_stop_and_a_mirror_that_does_not_run(with_acls: li
     deny = f"--principal User:ANONYMOUS --operation Write --deny --topic a.{name}"
 
     def states() -> list[tuple[object, object]]:
-        return [(row["state"], row["lag"]) for row in mirror.rows("status")]
+        return [(row["state"], row["lag"]) for row in mirror.status()]
 
     mirror.start()
     try:
@@ -450,7 +450,7 @@ def test_the_status_shows_each_stop_and_a_mirror_that_does_not_run(with_acls: li
         eventually(lambda: len(b(f"acls list --topic a.{name}")) == 2)
         produce(with_acls[0], name, ["refused"])
         eventually(lambda: states() == [("stopped", 1), ("mirrored", 0)])
-        assert "TOPIC_AUTHORIZATION_FAILED" in mirror.fails("status", 0)
+        assert "TOPIC_AUTHORIZATION_FAILED" in mirror.fails("status", 1)
     finally:
         mirror.stop()
     assert "no mirror runs" in mirror.fails("status", 0)
@@ -522,7 +522,7 @@ def test_a_named_topic_that_the_source_hides_is_reported(with_acls: list[brokers
     a(f"acls add --principal User:other --operation All --topic {name}")
     eventually(lambda: f"lacks Read on the topic {name} in a" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
     assert [row["state"] for row in mirror.rows("plan", 1)] == ["hidden", "missing"]
-    assert f"lacks Read on the topic {name} in a" in mirror.fails("status", 0)
+    assert f"lacks Read on the topic {name} in a" in mirror.fails("status", 1)
 
 
 def test_a_promotion_and_a_return_do_not_pass_over_a_missing_right(with_acls: list[brokers.Broker], name: str) -> None:
@@ -533,7 +533,7 @@ def test_a_promotion_and_a_return_do_not_pass_over_a_missing_right(with_acls: li
         a(f"topics create {topic} --partitions 1")
     mirror.start()
     try:
-        eventually(lambda: [row["state"] for row in mirror.rows("status")] == ["mirrored"] * 2)
+        eventually(lambda: [row["state"] for row in mirror.status()] == ["mirrored"] * 2)
     finally:
         mirror.stop(signal.SIGKILL)
     b(f"acls add --principal User:ANONYMOUS --operation Read --operation Write --operation DescribeConfigs --topic a.{second}")
@@ -601,7 +601,7 @@ def test_a_promotion_waits_for_new_partitions_or_names_them(sites: Sites, new_mi
     eventually(mirror.has_caught_up)
     assert mirror.stop() == 0
     a.cli(f"topics alter {name} --partitions 2")
-    eventually(lambda: [row["topic"] for row in mirror.rows("status")].count(name) == 2)
+    eventually(lambda: [row["topic"] for row in mirror.status()].count(name) == 2)
     assert f"lacks the new partitions of a.{name}" in mirror.fails("promote --to b --all --wait 1ms", 1)
     eventually(lambda: a.cli.run(f"produce {name} -p 1", "one\n").returncode == 0)
     assert [(row["promoted_at"], row["missing"]) for row in mirror.rows("promote --to b --all --force")] == [(0, 0), (None, 1)]
@@ -679,17 +679,17 @@ def test_no_secret_reaches_the_link(sites: Sites, new_mirror: NewMirror, name: s
     eventually(lambda: mirror.has_logged(f"{name}-0 is stopped") and mirror.metric("stopped") == 1)
     eventually(lambda: transactions.read(b.bootstrap, f"a.{name}-other") == ["plain"] and transactions.read(b.bootstrap, f"a.{name}"))
     assert [json.loads(value) for value in transactions.read(b.bootstrap, f"a.{name}")] == [{"id": 1}]
-    eventually(lambda: [(row["state"], row["lag"]) for row in mirror.rows("status --rules")] == [("stopped", 1), ("mirrored", 0)])
+    eventually(lambda: [(row["state"], row["lag"]) for row in mirror.status("--rules")] == [("stopped", 1), ("mirrored", 0)])
     # Without the flag, no record is read: the command may run at the target.
-    eventually(lambda: f"{name}-0 is stopped: the mirror's log has the reason" in mirror.fails("status", 0))
-    cause = mirror.fails("status --rules", 0)
+    eventually(lambda: f"{name}-0 is stopped: the mirror's log has the reason" in mirror.fails("status", 1))
+    cause = mirror.fails("status --rules", 1)
     assert f"{name}-0 is stopped" in cause
     assert "SECRET" not in cause
     assert any(b'"id"' in stream for stream in b.link.recorded())
     assert not any(b"SECRET" in stream for stream in b.link.recorded())
     assert not mirror.has_logged("SECRET")
     mirror.stop()
-    assert [row["state"] for row in mirror.rows("status")] == ["mirrored", "mirrored"]
+    assert [row["state"] for row in mirror.status()] == ["mirrored", "mirrored"]
     if mode == "exact":
         assert "do not apply to producers in b" in mirror.fails("promote --to b --all --force", 0)
 
@@ -759,7 +759,7 @@ def test_a_gap_stops_the_partition(sites: Sites, new_mirror: NewMirror, name: st
     a.cli(f"topics trim {name} --before 2 --yes")
     mirror.start()
     eventually(lambda: mirror.has_logged("has deleted offsets 1 to 1"))
-    assert [row["state"] for row in mirror.rows("status")] == ["gap"]
+    assert [row["state"] for row in mirror.status()] == ["gap"]
     assert mirror.stop() == 0
     mirror.start("--accept-gap")
     eventually(lambda: transactions.read(b.bootstrap, f"a.{name}") == ["one", "two"])
@@ -768,7 +768,7 @@ def test_a_gap_stops_the_partition(sites: Sites, new_mirror: NewMirror, name: st
     a.cli(f"topics create {name}")
     mirror.start()
     eventually(lambda: mirror.has_logged("deleted and created again"))
-    assert "deleted and created again" in mirror.fails("status", 0)
+    assert "deleted and created again" in mirror.fails("status", 1)
 
 
 def test_a_gap_stops_a_partition_that_was_empty(sites: Sites, new_mirror: NewMirror, name: str) -> None:

@@ -476,7 +476,7 @@ def test_a_fork_with_equal_batch_headers_is_reported_and_saved(sites: Sites, new
     a.write(name, "a1", "a2", "a3")
     b.write(name, "b1", "b2", "b3")
     assert [row["fork"] for row in mirror.rows("return --to a --all --dry-run")] == [1]
-    assert [row["state"] for row in mirror.rows("status --to b")] == ["forked"]
+    assert [row["state"] for row in mirror.status("--to b")] == ["forked"]
     mirror.start()
     eventually(lambda: mirror.has_logged("records from offset 1 on that the promoted topic lacks") and mirror.metric("refused_topics") == 2)
     assert mirror.has_logged("is not copied until `flowstone mirror return`")
@@ -497,7 +497,7 @@ def test_a_copy_with_other_records_is_not_promoted(sites: Sites, new_mirror: New
     b.write(name, "one", "b2", "b3")
     b.cli(f"configs set --topic {name} flowstone.mirror.state=following flowstone.mirror.source={source}")
     assert "other records than its source from offset 1 on" in mirror.fails("promote --to b --all", 1)
-    assert [(row["state"], row["lag"]) for row in mirror.rows("status")] == [("forked", 2)]
+    assert [(row["state"], row["lag"]) for row in mirror.status()] == [("forked", 2)]
     mirror.start()
     eventually(lambda: mirror.has_logged("the source has lost records that are copied, from offset 1 to 2"))
     assert [row["missing"] for row in mirror.rows("promote --to b --all --force")] == [2]
@@ -519,22 +519,68 @@ def test_only_a_promotion_that_succeeds_makes_the_source_read_only(sites: Sites,
     eventually(lambda: a.cli.run(f"produce {name}", "wanted\n").returncode == 0)
 
 
-def test_only_a_running_mirror_moves_a_group_backwards(sites: Sites, new_mirror: NewMirror, name: str) -> None:
-    (a, b), mirror = sites, new_mirror(IDENTITY)
+def test_a_group_goes_back_only_if_it_has_moved_in_the_source(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), mirror, moved, stayed = sites, new_mirror(IDENTITY), f"{name}-moved", f"{name}-stayed"
     a.cli(f"topics create {name}")
-    a.write(name, "one", "two", "three")
+    a.write(name, "one", "two", "three", "four")
     mirror.start()
-    for offset in (3, 2):
-        committed(a, name, name, offset)
-        eventually(lambda offset=offset: name in b.cli.run("groups list").stdout.split() and committed(b, name, name) == offset)
+    for group, offset in ((moved, 1), (stayed, 1), (name, 4), (name, 3)):
+        committed(a, group, name, offset)
+        eventually(lambda group=group, offset=offset: group in b.cli.run("groups list").stdout.split() and committed(b, group, name) == offset)
     mirror.stop()
+    committed(b, moved, name, 2)
     for group in (name, f"connect-{name}"):
-        committed(a, group, name, 1)
+        committed(a, group, name, 2)
     for option in ("--dry-run", ""):
         said = mirror.fails(f"promote --to b --all {option}", 0)
         assert f"the offsets of group connect-{name} are not copied" in said
-        assert f"group {name} is further in the target, and keeps its offset 2 instead of 1 in {name}-0" in said
-    assert committed(b, name, name) == 2
+        assert f"group {name} has moved in the source, and goes back to offset 2 instead of 3 in {name}-0" in said
+        assert f"group {moved} is further in the target, and keeps its offset 2 instead of 1 in {name}-0" in said
+    assert [committed(b, group, name) for group in (name, moved)] == [2, 2]
+
+    # No mirror runs at this reset, and another group has stayed in the first site.
+    committed(b, name, name, 1)
+    committed(a, stayed, name, 4)
+    mirror.rows("return --to a --all")
+    catch_up(mirror).rows("promote --to a --all")
+    assert [committed(a, group, name) for group in (name, stayed)] == [1, 4]
+
+
+def test_a_deny_that_the_source_lifts_is_lifted_in_the_copy(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), mirror, topic = sites, new_mirror(IDENTITY), f"{name}-pay"
+    a.cli(f"topics create {topic}")
+    allow_all(sites, name)
+    denies = [f"--deny --principal {who} --operation {what} --topic {topic}" for who, what in (("User:shop", "All"), ("User:*", "Write"))]
+    a.cli(f"acls add --principal User:shop --operation Write --topic {topic}")
+    mirror.start()
+    eventually(mirror.has_caught_up)
+    for deny in denies:
+        a.cli(f"acls add {deny}")
+    eventually(lambda: b.acls(topic) == [("User:*", "deny"), ("User:shop", "deny")])
+    mirror.stop()
+    for deny in denies:
+        a.cli(f"acls remove {deny} --yes")
+    a.write(topic, "one")
+    # The copied DENY refuses the mirror too, and so stops the partition.
+    catch_up(mirror)
+    assert (b.acls(topic), b.read(topic)) == ([], ["one"])
+
+
+def test_a_failback_names_the_records_that_only_the_promoted_topic_has(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    a = sites[0]
+    a.cli(f"topics create {name}")
+    a.write(name, "one", "two", "three", "four")
+    committed(a, name, name, 1)
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all")
+    mirror.rows("return --to a --all")
+    catch_up(mirror)
+    a.cli(f"topics trim {name} --before 3 --yes")
+    rows = mirror.rows("promote --to a --all --dry-run")
+    assert [(row["effect"], row["offsets"]) for row in rows] == [("loses", 3), ("loses", 2)]
+    said = mirror.fails("promote --to a --all", 0)
+    assert "only b has the 3 offsets of partition 0 from 0 on" in said
+    assert f"group {name} would skip 2 offsets of partition 0" in said
 
 
 def test_a_drill_needs_no_force_while_the_source_grows(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -554,7 +600,7 @@ def test_a_drill_needs_no_force_while_the_source_grows(sites: Sites, new_mirror:
             drill.send_signal(signal.SIGCONT)
         rows = json.loads(drill.communicate()[0])
     assert (drill.returncode, [(row["promoted_at"], row["missing"]) for row in rows]) == (0, [(1, 1)])
-    assert "If this is a drill, end it by deleting the promoted topic" in mirror.fails("status", 0)
+    assert "If this is a drill, end it by deleting the promoted topic" in mirror.fails("status", 1)
     b.cli(f"topics delete {name}")
     catch_up(mirror)
     assert b.read(name) == ["one", "two"]
@@ -1035,7 +1081,7 @@ def test_the_copy_of_a_deleted_topic_is_named_and_left(sites: Sites, new_mirror:
     mirror = catch_up(new_mirror({}))
     a.cli(f"topics delete {name}-deleted")
     assert f"a.{name}-deleted is not promoted" in mirror.fails("promote --to b --all", 0)
-    assert [row["state"] for row in mirror.rows("status --to b")] == ["promoted", "source deleted"]
+    assert [row["state"] for row in mirror.status("--to b")] == ["promoted", "source deleted"]
 
 
 def test_a_promoted_topic_has_each_config_or_its_difference_is_named(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -1056,7 +1102,7 @@ def test_mode_copy_takes_stored_records_that_the_configs_refuse(sites: Sites, ne
         a.write(f"{name}-{kind}", "a=first", large, "b=last", timestamp=1_700_000_000_000)
         a.cli(f"configs set --topic {name}-{kind} {limit} min.compaction.lag.ms={10**15}")
     mirror.start()
-    eventually(lambda: [row["lag"] for row in mirror.rows("status")][1:] == [0, 0])
+    eventually(lambda: [row["lag"] for row in mirror.status()][1:] == [0, 0])
     assert b.read(f"{name}-old") == b.read(f"{name}-large") == ["first", large, "last"]
     eventually(lambda: mirror.has_logged(f"--skip {name}-keyless:0:1`"))
     mirror.stop()
@@ -1153,7 +1199,7 @@ def test_the_advice_is_to_keep_the_copy_of_a_topic_that_was_created_again(sites:
     mirror = catch_up(new_mirror(IDENTITY))
     a.cli(f"topics delete {name}")
     a.cli(f"topics create {name}")
-    assert "it may have their only copy. `flowstone mirror promote --force`" in mirror.fails("status", 0)
+    assert "it may have their only copy. `flowstone mirror promote --force`" in mirror.fails("status", 1)
     mirror.rows(f"promote --to b {name} --force")
     assert b.read(name) == ["one"]
 
@@ -1282,11 +1328,11 @@ def test_status_names_an_interrupted_promotion_and_topics_that_follow_each_other
     mirror.rows("promote --to b --all")
     as_before = f"configs set --topic {name} flowstone.mirror.state=following flowstone.mirror.source={before}"
     b.cli(as_before)
-    assert f"{name} is read-only in both clusters" in mirror.fails("status", 0)
+    assert f"{name} is read-only in both clusters" in mirror.fails("status", 1)
     mirror.rows("promote --to b --all")
     mirror.rows("return --to a --all")
     b.cli(as_before)
-    assert [row["state"] for row in mirror.rows("status")] == ["refused"] * 2
+    assert [row["state"] for row in mirror.status()] == ["refused"] * 2
 
 
 def test_a_failback_does_not_wait_for_the_next_survey(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -1386,7 +1432,7 @@ def test_a_restored_or_migrated_topic_is_no_promoted_copy(sites: Sites, new_mirr
     for step in dict.fromkeys(("promoting", state)):
         b.cli(f"configs set --topic {name} flowstone.mirror.state={step}")
     mirror = new_mirror(IDENTITY | {"b->a.enabled": "false"})
-    assert [row["state"] for row in mirror.rows("plan", 1) + mirror.rows("status")] == ["refused"] * 2
+    assert [row["state"] for row in mirror.rows("plan", 1) + mirror.status()] == ["refused"] * 2
 
 
 def test_a_purged_repartition_topic_continues(sites: Sites, new_mirror: NewMirror, name: str) -> None:

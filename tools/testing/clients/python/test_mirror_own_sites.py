@@ -125,10 +125,26 @@ def test_the_schemas_of_the_target_stay_as_they_are(sites: Sites, new_mirror: Ne
     for keys in (IDENTITY, IDENTITY | COPY):
         mirror = new_mirror(keys | {"b->a.enabled": "false"})
         assert "b has its own topic of that name" in mirror.fails("plan", 0)
-        assert [row["topic"] for row in mirror.rows("status")] == ["orders"]
+        assert [row["topic"] for row in mirror.status()] == ["orders"]
     mirror = catch_up(new_mirror({}))
-    assert "is copied as a._schemas" in mirror.fails("plan", 0)
+    assert "is copied as a._schemas" in mirror.fails("plan --to b", 0)
+    assert "is copied as b._schemas, but a runs its own schema registry" in mirror.fails("plan --to a", 1)
     assert (b.schemas(), b.schemas("a._schemas"), a.schemas("b._schemas")) == (["of-b"], ["of-a"], ["of-b"])
+
+
+@pytest.mark.parametrize("keys", [IDENTITY | {"topics": "orders"}, {}])
+def test_a_target_with_its_own_registry_is_reported(sites: Sites, new_mirror: NewMirror, keys: dict[str, str]) -> None:
+    a, b = sites
+    a.cli("topics create orders")
+    a.register("of-a")
+    b.register("of-b")
+    mirror = new_mirror(keys | {"b->a.enabled": "false"})
+    mirror.start()
+    eventually(lambda: mirror.has_logged("copying orders"))
+    assert ("_schemas", "mirrored" if not keys else "refused") in [(row["topic"], row["state"]) for row in mirror.status()]
+    for command in ("plan", "status", "promote --all"):
+        assert "would decode copied records with wrong schemas" in mirror.fails(command, 1)
+    new_mirror(keys | {"b->a.enabled": "false", "topics.exclude": "_schemas, __.*"}).rows("status")
 
 
 def test_mode_copy_continues_its_own_copy_of_the_schemas(sites: Sites, new_mirror: NewMirror) -> None:
@@ -176,7 +192,7 @@ def test_a_forced_promotion_of_all_topics_finds_the_copies_of_a_lost_site(sites:
     a.cli("topics create orders")
     mirror = catch_up(new_mirror(IDENTITY | {"b->a.enabled": "false"}))
     a.lose_disk(a.cli.run("random-uuid").stdout.strip())
-    assert [(row["topic"], row["state"]) for row in mirror.rows("status")] == [("orders", "source lost")]
+    assert [(row["topic"], row["state"]) for row in mirror.status()] == [("orders", "source lost")]
     if has_new_topic:
         a.cli("topics create new")
         assert "stay read-only, because their source had another cluster id: orders" in catch_up(mirror).fails("promote --all --force", 1)

@@ -56,7 +56,7 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
         });
     };
     let mut problems = Vec::new();
-    let rows = status.rows(|why| problems.push(why)).map(|table| table.to_json());
+    let rows = status.rows(|why, _| problems.push(why)).map(|table| table.to_json());
     let rows = rows.map_err(|error| problems.push(format!("{error:#}"))).unwrap_or_default();
     let mut topics: BTreeMap<(String, String), Mirrored> = BTreeMap::new();
     for row in rows.as_array().into_iter().flatten() {

@@ -399,6 +399,10 @@ histories! {
         "one-node short-timeouts slow-drives soft-deletes plain idempotent transactions pipelining groups; +0 add-partition leader plain 1; +0 roll leader plain 1; +0 reset-offsets leader plain 1; +0 undelete leader plain 1",
     a_partition_that_is_added_during_a_fault_is_judged_once_it_has_clients:
         "three-nodes short-timeouts plain acks-1; +0 pause follower plain 20000; +4000 add-partition leader plain 1",
+    a_reset_of_offsets_reaches_the_other_site:
+        "one-node second-site plain acks-all groups; +8000 reset-offsets leader plain 1; +0 fail-over leader plain 1; +0 reset-offsets leader plain 1",
+    a_tool_that_replaces_all_configs_undoes_no_failover:
+        "one-node short-timeouts second-site plain acks-all registry; +0 replace-configs leader plain 1; +0 fail-over leader plain 1; +0 replace-configs leader plain 1 x2",
     a_site_of_one_node_cannot_be_isolated:
         "three-nodes short-timeouts second-site plain acks-all monitoring; +0 fail-over leader plain 1; +0 isolate leader plain 15000",
     followers_that_start_without_the_quorum_are_not_heard:

@@ -27,8 +27,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 #[command(after_help = "\
 Except for a drill, stop the source's producers first. The command waits until the source has no open transaction
 and the target has all records, compares the last batches, and makes a source in Flowstone read-only. It copies configs,
-ACLs and group offsets once more, and prints those that still differ. It deletes no record, moves no group backwards,
-and asks no question. Without --force or --keep-source-writable, the exit status is 1 if records are missing.
+ACLs and group offsets once more, and prints those that still differ. It deletes no record, and asks no question.
+Without --force or --keep-source-writable, the exit status is 1 if records are missing.
 
 Examples:
   flowstone mirror promote -c mm2.properties plant.orders

@@ -20,7 +20,7 @@ use flowstone_audit::utc;
 use flowstone_client::mirror::SCHEMAS;
 use flowstone_config::hide;
 use flowstone_mirror::{ClusterConfig, Config, Mode};
-use flowstone_plan::{Difference, Subject};
+use flowstone_plan::{Difference, Effect, Subject};
 use flowstone_protect::Rules;
 
 use super::keygen::Keygen;
@@ -137,11 +137,22 @@ fn note_plan(flow: &Flow, plan: &[Difference]) {
     let source = &flow.config.source.alias;
     let target = &flow.config.target.alias;
     let mut topics = BTreeMap::<String, Vec<&str>>::new();
-    for Difference { topic, subject, before, after, offsets, .. } in plan {
+    for Difference { topic, subject, before, after, offsets, effect, .. } in plan {
         let sentence = match subject {
             Subject::Acl(rule) => {
                 format!("only {} has the ACL {rule}", if after.is_some() { target } else { source })
             }
+            Subject::LogStart(index) if *effect == Effect::Loses => format!(
+                "only {source} has the {} offsets of partition {index} from {} on, because {target} begins at offset {}. Keep the topic in {source}, and its retention, while you need them",
+                offsets.unwrap_or_default(),
+                before.as_deref().unwrap_or_default(),
+                after.as_deref().unwrap_or_default()
+            ),
+            Subject::Offset(group, index) => format!(
+                "group {group} would skip {} offsets of partition {index} that only {source} has. Let it read up to offset {} in {source}",
+                offsets.unwrap_or_default(),
+                after.as_deref().unwrap_or_default()
+            ),
             Subject::LogStart(index) => format!(
                 "a promotion revives {} offsets of partition {index} that {source} has deleted. Run `flowstone topics trim -p {index} --before {}` in {target} too",
                 offsets.unwrap_or_default(),

@@ -37,7 +37,12 @@ pub struct Plan {
 
 /// `flowstone mirror status`.
 #[derive(Args, Debug)]
-#[command(after_help = "Examples:\n  flowstone mirror status -c mm2.properties --json")]
+#[command(after_help = "\
+The exit status is 1 if a topic is stopped, forked or refused, or if the target has other schemas than the source.
+A lag does not change it, and neither does a mirror that is not running.
+
+Examples:
+  flowstone mirror status -c mm2.properties --json")]
 pub struct Status {
     #[command(flatten)]
     file: File,
@@ -169,11 +174,18 @@ impl Status {
 
     /// Prints a row for each partition.
     pub fn run(&self, common: &Common) -> anyhow::Result<()> {
-        Ok(self.rows(|why| eprintln!("flowstone: {why}"))?.print(common.json)?)
+        let mut faults = 0;
+        let table = self.rows(|why, is_fault| {
+            eprintln!("flowstone: {why}");
+            faults += usize::from(is_fault);
+        })?;
+        table.print(common.json)?;
+        ensure!(faults == 0, "not all selected topics follow their source");
+        Ok(())
     }
 
-    /// A row for each partition. `refused` gets each topic or partition that cannot be copied, with the reason.
-    pub fn rows(&self, mut refused: impl FnMut(String)) -> anyhow::Result<Table> {
+    /// A row for each partition. `tell` gets each remark, and whether it names a topic or a partition that cannot be copied.
+    pub fn rows(&self, mut tell: impl FnMut(String, bool)) -> anyhow::Result<Table> {
         let loaded = self.file.load()?;
         let mut table =
             Table::new(&["flow", "topic", "partition", "state", "source_end", "copied", "lag"]);
@@ -184,48 +196,58 @@ impl Status {
             for it in block_on(flow.left_out(&mut source))? {
                 if let Some(state) = it.state {
                     push_topic(&mut table, &name, &it.name, state);
-                    refused(format!("{name}: {it}"));
+                }
+                if it.state.is_some() || it.is_fault {
+                    tell(format!("{name}: {it}"), it.is_fault);
                 }
             }
             for topic in topics.extract_if(.., |topic| problem(&topic.step).is_some()) {
                 push_topic(&mut table, &name, &topic.source.name, state(&topic));
                 let why = problem(&topic.step).unwrap_or_default();
-                refused(format!("{name}: topic {}: {why}", topic.source.name));
+                tell(format!("{name}: topic {}: {why}", topic.source.name), true);
             }
             let mut partitions = block_on(flow.status(&mut source, &mut target, &topics))?;
             if let Err(error) =
                 block_on(flow.find_differences(&topics, &mut partitions, self.rules))
             {
-                refused(format!("{name}: the last batches are not compared: {error}"));
+                tell(format!("{name}: the last batches are not compared: {error}"), false);
             }
             if self.rules {
                 let find = flow.find_refused_batches(&mut source, &topics, &mut partitions);
                 block_on(find)?;
             }
             let unshown = block_on(flow.find_stops(&topics, &mut partitions));
-            for why in unshown.into_iter().chain(block_on(flow.running_ring(&target, &topics))) {
-                refused(format!("{name}: {why}"));
+            let unshown = unshown.map_err(|why| tell(format!("{name}: {why}"), false));
+            let ring = block_on(flow.running_ring(&target, &topics));
+            for why in unshown.into_iter().flatten().chain(ring) {
+                tell(format!("{name}: {why}"), true);
             }
             for (topic, partitions) in topics.iter().zip(partitions) {
                 if topic.is_half_promoted() {
-                    refused(format!(
-                        "{name}: {} is read-only in both clusters, because its promotion has not ended. Run `flowstone mirror promote` again, or set flowstone.mirror.state=promoted on the source to call it off",
-                        topic.source.name
-                    ));
+                    tell(
+                        format!(
+                            "{name}: {} is read-only in both clusters, because its promotion has not ended. Run `flowstone mirror promote` again, or set flowstone.mirror.state=promoted on the source to call it off",
+                            topic.source.name
+                        ),
+                        true,
+                    );
                 }
                 for it in partitions {
                     let is_copied =
                         matches!(topic.step, Step::Create | Step::Copy) && !topic.revives();
-                    let state = stop_of(&it).filter(|_| is_copied).unwrap_or_else(|| state(topic));
+                    let state =
+                        stop_of(topic, &it).filter(|_| is_copied).unwrap_or_else(|| state(topic));
                     let state = if it.differs_from.is_some() { "forked" } else { state };
-                    if let ("stopped" | "gap" | "ahead", Some(why)) = (state, &it.problem) {
-                        refused(format!(
-                            "{name}: {}-{} is stopped: {why}",
-                            topic.source.name, it.index
-                        ));
+                    if matches!(state, "stopped" | "gap" | "ahead") {
+                        let why =
+                            it.problem.clone().unwrap_or_else(|| format!("its state is `{state}`"));
+                        tell(
+                            format!("{name}: {}-{} is stopped: {why}", topic.source.name, it.index),
+                            true,
+                        );
                     }
                     if let Some(from) = it.differs_from {
-                        refused(format!("{name}: {}", topic.difference(it.index, from)));
+                        tell(format!("{name}: {}", topic.difference(it.index, from)), true);
                     }
                     let [copied, lag] =
                         [it.copied, Some(it.lag())].map(|it| json!(it.filter(|_| is_copied)));
@@ -242,7 +264,7 @@ impl Status {
             }
             if flow.config.mode == Mode::Exact {
                 let orphans = block_on(orphans(flow, &mut target, &topics));
-                let orphans = orphans.map_err(|why| refused(format!("{name}: {why}")));
+                let orphans = orphans.map_err(|why| tell(format!("{name}: {why}"), false));
                 for (topic, state) in orphans.unwrap_or_default() {
                     push_topic(&mut table, &name, &topic, state);
                 }
@@ -273,9 +295,11 @@ async fn orphans(
 }
 
 /// The state of a partition that the mirror cannot continue.
-fn stop_of(partition: &PartitionStatus) -> Option<&'static str> {
+fn stop_of(topic: &Surveyed, partition: &PartitionStatus) -> Option<&'static str> {
     match partition.copied {
-        Some(copied) if copied < partition.start => Some("gap"),
+        Some(copied) if topic.gap(partition.index, copied, partition.start).is_some() => {
+            Some("gap")
+        }
         Some(copied) if copied > partition.end => Some("ahead"),
         _ => partition.problem.as_ref().map(|_| "stopped"),
     }
@@ -286,14 +310,14 @@ async fn note_uncompared(flow: &Flow, topics: &[Surveyed]) -> Result<usize, Erro
     let (mut source, mut target) = flow.clients();
     let mut all = flow.status(&mut source, &mut target, topics).await?;
     let mut stopped = 0;
-    flow.find_stops(topics, &mut all).await;
+    drop(flow.find_stops(topics, &mut all).await);
     for (topic, partitions) in topics.iter().zip(&all) {
         for it in partitions {
             let name = format!("{}-{}", topic.name, it.index);
             if it.lag() > 0 {
                 note(format!("{name} lacks the last {} offsets, which are not compared", it.lag()));
             }
-            if let Some(state) = stop_of(it) {
+            if let Some(state) = stop_of(topic, it) {
                 stopped += 1;
                 note(format!("{name} has the state `{state}`. See `flowstone mirror status`"));
             }

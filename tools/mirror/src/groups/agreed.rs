@@ -1,0 +1,205 @@
+//! The offset that each group had in the source when the mirror last copied it, in `mode = exact`.
+//!
+//! A group may be further in the target for two reasons: it has run there, or it was reset in the source. Only a change in the
+//! source since the last copy tells them apart. The target stores these offsets beside the list of copied ACLs, so that another
+//! process and a promotion know them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flowstone_client::{Cluster, Error, Network, Outgoing, Producer};
+use serde_json::json;
+
+use super::Translated;
+use crate::flow::Flow;
+use crate::records::keyed;
+use crate::rights::unless_refused;
+use crate::state::Name;
+use crate::survey::Surveyed;
+use crate::topics::{read_internal, write_internal};
+
+/// A group, and a partition in the cluster that stores the entry. Its JSON is the key of a record, which no topic's name equals.
+type Place = (String, Name);
+/// The number of the source's last promotion, and the offset.
+type Entry = (u32, i64);
+
+/// What the groups need to know of a copied topic.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Origin {
+    /// Its name in the source.
+    name: String,
+    promotion: u32,
+    /// The source was promoted in place of the target's topic, where a group may have stayed all along.
+    is_back: bool,
+}
+
+/// By the names of the topics in the target.
+pub type Origins = BTreeMap<String, Origin>;
+
+pub fn origins<'a>(topics: impl IntoIterator<Item = &'a Surveyed>) -> Origins {
+    let origin = |it: &Surveyed| Origin {
+        name: it.source.name.clone(),
+        promotion: it.source_mark.promotion,
+        is_back: it.is_back,
+    };
+    topics.into_iter().map(|it| (it.name.clone(), origin(it))).collect()
+}
+
+#[derive(Default)]
+pub struct Agreed {
+    origins: Origins,
+    own: BTreeMap<Place, Entry>,
+    /// The entries of the opposite flow. They have the offsets with which the source was promoted.
+    opposite: BTreeMap<Place, Entry>,
+    /// Whether the entries of these origins were read.
+    is_read: bool,
+    /// The changes that the target lacks.
+    unstored: BTreeSet<Place>,
+    producer: Option<Producer>,
+}
+
+impl Agreed {
+    /// The partitions in which the group has moved in the source. There, the target's offset follows in both directions.
+    pub fn moved(&self, group: &str, translated: &Translated) -> BTreeSet<Name> {
+        let has_moved = |(topic, index): &Name, offset: i64| {
+            let Some(origin) = self.origins.get(topic) else { return false };
+            let place = |topic: &String| (group.to_owned(), (topic.clone(), *index));
+            let own = self.own.get(&place(topic)).filter(|it| it.0 == origin.promotion);
+            let given = self.opposite.get(&place(&origin.name)).filter(|_| origin.is_back);
+            own.or(given).map_or(!origin.is_back, |it| it.1 != offset)
+        };
+        // An offset that is cut to the shared records is no reset.
+        let whole = translated.offsets.iter().filter(|(_, (from, to))| *from == to.offset);
+        whole.filter(|(name, it)| has_moved(name, it.0)).map(|it| it.0.clone()).collect()
+    }
+
+    /// Notes that the group was copied, or was left to its members in the target.
+    pub fn note(&mut self, group: &str, translated: &Translated) {
+        for (name, (_, committed)) in &translated.offsets {
+            let Some(origin) = self.origins.get(&name.0) else { continue };
+            let place = (group.to_owned(), name.clone());
+            let entry = (origin.promotion, committed.offset);
+            if self.own.insert(place.clone(), entry) != Some(entry) {
+                self.unstored.insert(place);
+            }
+        }
+    }
+
+    /// Forgets the groups that the source no longer has.
+    pub fn keep_only(&mut self, groups: &BTreeSet<String>) {
+        let is_gone = |(group, (topic, _)): &Place, _: &mut Entry| {
+            self.origins.contains_key(topic) && !groups.contains(group)
+        };
+        self.unstored.extend(self.own.extract_if(.., is_gone).map(|it| it.0));
+    }
+}
+
+impl<N: Network + Clone> Flow<N> {
+    /// Reads the stored entries, unless that was done for these topics. After an error, the next call tries again.
+    pub(super) async fn read_agreed(
+        &self,
+        agreed: &mut Agreed,
+        origins: Origins,
+    ) -> Result<(), Error> {
+        if origins.is_empty() || (agreed.is_read && agreed.origins == origins) {
+            return Ok(());
+        }
+        agreed.origins = origins;
+        agreed.is_read = false;
+        let (mut source, mut target) = self.clients();
+        for (place, entry) in self.stored_entries(&mut target).await? {
+            if !agreed.unstored.contains(&place) {
+                agreed.own.insert(place, entry);
+            }
+        }
+        if agreed.origins.values().any(|it| it.is_back) {
+            agreed.opposite = self.stored_entries(&mut source).await?;
+        }
+        agreed.is_read = true;
+        Ok(())
+    }
+
+    async fn stored_entries(
+        &self,
+        cluster: &mut Cluster<N>,
+    ) -> Result<BTreeMap<Place, Entry>, Error> {
+        let all = unless_refused(read_internal(cluster, &self.config.policy.copied_acls()).await)?;
+        let entries = all.iter().filter_map(|(key, value)| {
+            Some((serde_json::from_slice(key).ok()?, serde_json::from_slice(value).ok()?))
+        });
+        Ok(entries.collect())
+    }
+
+    /// Writes the changes. The error is a sentence for the operator. The next call then tries again.
+    pub(super) async fn store_agreed(
+        &self,
+        agreed: &mut Agreed,
+        target: &mut Cluster<N>,
+    ) -> Result<(), String> {
+        if agreed.unstored.is_empty() {
+            return Ok(());
+        }
+        let now = self.host.wall_clock();
+        let record = |place: &Place| Outgoing {
+            value: agreed.own.get(place).map(|it| json!(it).to_string().into()),
+            ..keyed(json!(place).to_string(), "", now)
+        };
+        let records = agreed.unstored.iter().map(record).collect();
+        let topic = self.config.policy.copied_acls();
+        let to = (&*topic, self.config.replication.offsets);
+        write_internal(target, to, &mut agreed.producer, records).await.map_err(|error| {
+            format!(
+                "the copied offsets are not recorded, so a promotion cannot tell a reset from a group that has run in the target. The mirror needs Create, Read and Write on {topic}: {error}"
+            )
+        })?;
+        agreed.unstored.clear();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flowstone_client::Committed;
+
+    use super::*;
+
+    fn at(offset: i64) -> Translated {
+        let committed = Committed { offset, metadata: String::new() };
+        Translated {
+            offsets: [(("t".to_owned(), 0), (offset, committed))].into(),
+            share_configs: None,
+        }
+    }
+
+    fn after_promotion(promotion: u32, before: Agreed) -> Agreed {
+        let origin = Origin { name: "t".to_owned(), promotion, is_back: promotion > 0 };
+        Agreed { origins: [("t".to_owned(), origin)].into(), ..before }
+    }
+
+    #[test]
+    fn only_a_change_in_the_source_takes_a_group_back() {
+        let moves = |agreed: &Agreed| [35, 17].map(|it| !agreed.moved("g", &at(it)).is_empty());
+        let mut away = after_promotion(0, Agreed::default());
+        assert_eq!(moves(&away), [true, true], "a new group follows its source");
+        away.note("g", &at(35));
+        assert_eq!(moves(&away), [false, true]);
+        let mut back = after_promotion(1, Agreed::default());
+        assert_eq!(moves(&back), [false, false], "it may have stayed in the first site");
+        back.opposite = away.own.clone();
+        assert_eq!(moves(&back), [false, true]);
+        back.note("g", &at(17));
+        assert_eq!(moves(&back), [true, false]);
+        let again = after_promotion(2, Agreed { opposite: back.own, ..away });
+        assert_eq!(moves(&again), [true, false], "the entry of the first failover is outdated");
+    }
+
+    #[test]
+    fn the_entries_of_a_deleted_group_are_removed() {
+        let mut agreed = after_promotion(0, Agreed::default());
+        agreed.note("g", &at(35));
+        agreed.unstored.clear();
+        agreed.keep_only(&["g".to_owned()].into());
+        assert_eq!((agreed.own.len(), agreed.unstored.len()), (1, 0));
+        agreed.keep_only(&BTreeSet::new());
+        assert_eq!((agreed.own.len(), agreed.unstored.len()), (0, 1));
+    }
+}
