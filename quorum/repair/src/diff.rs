@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use core::fmt::Debug;
 use flowstone_config::{Key, listener_key, server_key};
 use flowstone_controller::REPAIR_PENDING_KEY;
+use flowstone_metadata::records::UserScramCredentialRecord;
 use flowstone_metadata::{Image, LoadError, ResourceKind, snapshot_file};
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource};
 
@@ -92,6 +93,12 @@ impl Value<'_> {
 pub fn contents(backup: &Backup) -> Result<Vec<(Item, String)>, LoadError> {
     let (_, image) = snapshot_file::read(&backup.metadata.snapshot)?;
     Ok(items(&image).into_iter().map(|(item, value)| (item, value.text())).collect())
+}
+
+/// The SCRAM credentials in a backup.
+pub fn scram_credentials(backup: &Backup) -> Result<Vec<UserScramCredentialRecord>, LoadError> {
+    let (_, image) = snapshot_file::read(&backup.metadata.snapshot)?;
+    Ok(image.scram.values().map(|it| (**it).clone()).collect())
 }
 
 /// The rows for a repair whose result is `image`. Topics have rows of their own.

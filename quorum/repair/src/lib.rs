@@ -30,7 +30,7 @@ mod topics;
 
 pub use backup::{Controller, DownloadError, download};
 pub use deletions::{Deletion, RETENTION_KEYS};
-pub use diff::{Change, Difference, Item, ItemKind, contents};
+pub use diff::{Change, Difference, Item, ItemKind, contents, scram_credentials};
 pub use disk::{Disk, DiskError, Entry};
 pub use error::{Candidate, PlanError};
 pub use flowstone_controller::REPAIR_PENDING_KEY;

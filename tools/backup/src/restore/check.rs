@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_client::mirror::{MirrorState, REGISTRY_OWNER, SCHEMAS, marking, state_of};
+use flowstone_client::mirror::{
+    MirrorState, REGISTRY_OWNER, SCHEMAS, is_from_store, marking, state_of,
+};
 use flowstone_client::{Cluster, Error, Network, NewTopic};
-use flowstone_wire::ErrorCode;
+use flowstone_wire::{ErrorCode, hyphenated};
 
 use super::{
     GAPS, INCOMPLETE, OFFSETS, RestoredAcls, SOURCE, Target, has_members, overrides_at,
@@ -49,18 +51,24 @@ impl Plan<'_> {
 }
 
 impl<'a, N: Network> Target<'a, N> {
-    /// Returns the topics to restore, also those that an earlier attempt has begun or ended.
-    pub(super) async fn check(&mut self, chosen: Vec<u32>) -> Result<Vec<Plan<'a>>, CommandError> {
+    /// Returns the topics to restore, also those that an earlier attempt has begun or ended, and the topics whose names exist.
+    pub(super) async fn check(
+        &mut self,
+        chosen: Vec<u32>,
+    ) -> Result<(Vec<Plan<'a>>, Vec<&'a Topic>), CommandError> {
         let options = self.options;
         let manifest = self.manifest;
         let mut plans = Vec::new();
         let mut existing = Vec::new();
+        let mut skipped = Vec::new();
         for generation in chosen {
             let name = options.new_name.as_ref().unwrap_or(&manifest.topics[&generation].name);
-            match self.plan(generation, name).await? {
-                Some(plan) => plans.push(plan),
-                None => existing.push(name.as_str()),
+            if let Some(plan) = self.plan(generation, name).await? {
+                plans.push(plan);
+                continue;
             }
+            existing.push(name.as_str());
+            skipped.extend(Some(&manifest.topics[&generation]).filter(|it| it.name == *name));
         }
         if existing.contains(&SCHEMAS) {
             self.host.warn(format!(
@@ -92,7 +100,7 @@ impl<'a, N: Network> Target<'a, N> {
                 return Err(has_members(group));
             }
         }
-        Ok(plans)
+        Ok((plans, skipped))
     }
 
     /// `None` if the cluster has another topic of this name.
@@ -127,6 +135,14 @@ impl<'a, N: Network> Target<'a, N> {
         }
         let configs = self.retry(async |cluster| cluster.topic_config(name).await).await?.own;
         let (state, marked) = state_of(&configs);
+        if is_from_store(&configs) && self.has_original(topic, name).await? {
+            if options.until.is_some() {
+                return Err(CommandError::Usage(format!(
+                    "{name} has the records of tiered storage, which --until cannot remove. Restore it under another name with --as"
+                )));
+            }
+            return Ok(Some(plan(source, Stage::Begun(self.end_offsets(name).await?))));
+        }
         if unmarked(marked) != unmarked(&source) {
             if !state.is_writable() && marked.starts_with(SOURCE) {
                 return Err(CommandError::Usage(format!(
@@ -164,6 +180,12 @@ impl<'a, N: Network> Target<'a, N> {
             found.is_outdated = restored < offsets;
         }
         Ok(Some(found))
+    }
+
+    /// Whether the cluster's topic `name` has the id of this topic of the backup.
+    pub(super) async fn has_original(&mut self, topic: &Topic, name: &str) -> Result<bool, Error> {
+        let found = self.retry(async |cluster| cluster.topic_soon(name).await).await?;
+        Ok(hyphenated(found.id) == topic.id)
     }
 
     /// The sum of the offsets at which the restored partitions end.

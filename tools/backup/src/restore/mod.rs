@@ -7,6 +7,7 @@ mod acls;
 mod check;
 mod configs;
 mod cut;
+mod existing;
 mod plan;
 mod records;
 mod schemas;
@@ -42,6 +43,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
 pub struct Options {
     /// The topics to restore. Without any, all that the cluster had at `until`, or at the time of the manifest.
     pub topics: Vec<String>,
+    /// Whether it restores no topic, but only what `all_acls` asks for.
+    pub only_acls: bool,
     /// Another name for the only topic.
     pub new_name: Option<String>,
     /// The generation of the only topic.
@@ -91,7 +94,8 @@ impl Options {
         // A producer of a restored topic must not find a registry without schemas.
         chosen.sort_by_key(|generation| manifest.topics[generation].name != SCHEMAS);
         let is_schemas = |topic: &Topic| topic.name == SCHEMAS;
-        if manifest.topics.values().any(is_schemas)
+        if !self.only_acls
+            && manifest.topics.values().any(is_schemas)
             && !chosen.iter().any(|generation| is_schemas(&manifest.topics[generation]))
         {
             host.warn(format!(
@@ -102,8 +106,10 @@ impl Options {
         let segments = Segments::new(archive, manifest);
         let mut target = Target { options: self, archive, manifest, host, cluster, segments };
         let unchanged = |cause| CommandError::caused("nothing is restored", cause);
-        let mut plans = Box::pin(target.check(chosen)).await.map_err(unchanged)?;
-        let (rows, acls) = Box::pin(target.differences(&mut plans)).await.map_err(unchanged)?;
+        let (mut plans, existing) = Box::pin(target.check(chosen)).await.map_err(unchanged)?;
+        let (mut rows, acls) = Box::pin(target.differences(&mut plans)).await.map_err(unchanged)?;
+        let lacking = Box::pin(target.lacking_offsets(&existing)).await.map_err(unchanged)?;
+        rows.extend(lacking.rows());
         if !host.approves(&rows) {
             return Err(CommandError::NotApproved);
         }
@@ -136,6 +142,9 @@ impl Options {
             let present = present.unwrap_or_default();
             target.create_acls(&(&acls - &present)).await?;
         }
+        for (group, offsets) in &lacking.0 {
+            target.commit(group, offsets).await?;
+        }
         Ok(restored)
     }
 
@@ -151,6 +160,9 @@ impl Options {
             let (state, source) = state_of(&manifest.topics[*generation].configs);
             state.is_writable() || !source.starts_with(&format!("{SOURCE}{}:", manifest.id))
         };
+        if self.only_acls {
+            return Ok(Vec::new());
+        }
         if self.topics.is_empty() {
             if manifest.topics.is_empty() && (!self.all_acls || manifest.acls.is_empty()) {
                 return Err(CommandError::Failed("the backup has no topic".to_owned()));

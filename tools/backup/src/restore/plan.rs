@@ -63,7 +63,7 @@ impl<N: Network> Target<'_, N> {
         Ok((rows, &manifest.acls - &authorizer.acls))
     }
 
-    fn is_source(&self) -> bool {
+    pub(super) fn is_source(&self) -> bool {
         self.cluster.id.as_ref() == Some(&self.manifest.cluster_id)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_audit::utc;
-use flowstone_client::mirror::{marking, state_of};
+use flowstone_client::mirror::{is_from_store, marking, state_of};
 use flowstone_client::{Committed, GroupOffsets, Network};
 use flowstone_types::Timestamp;
 use flowstone_wire::ErrorCode;
@@ -74,7 +74,8 @@ impl<N: Network> Target<'_, N> {
         }
         let configs = self.retry(async |cluster| cluster.topic_config(name).await).await?;
         let (_, marked) = state_of(&configs.own);
-        if unmarked(marked) != unmarked(&plan.source) {
+        let continues_store = matches!(plan.stage, Stage::Begun(_)) && is_from_store(&configs.own);
+        if unmarked(marked) != unmarked(&plan.source) && !continues_store {
             let why =
                 "a client has created the topic meanwhile. Delete it, and run the command again";
             return Err(CommandError::Usage(why.to_owned()));
@@ -138,19 +139,24 @@ impl<N: Network> Target<'_, N> {
                     Committed { offset, metadata: it.metadata.clone() },
                 ))
             });
-            let offsets: GroupOffsets = offsets.collect();
-            let committed = self.retry(async |cluster| {
-                let coordinator = cluster.coordinator(group).await?;
-                cluster.commit_offsets(coordinator, group, &offsets).await
-            });
-            match committed.await {
-                Err(error) if error.is(ErrorCode::UnknownMemberId) => {
-                    return Err(has_members(group));
-                }
-                committed => committed?,
-            }
+            self.commit(group, &offsets.collect()).await?;
         }
         Ok(())
+    }
+
+    pub(super) async fn commit(
+        &mut self,
+        group: &str,
+        offsets: &GroupOffsets,
+    ) -> Result<(), CommandError> {
+        let committed = self.retry(async |cluster| {
+            let coordinator = cluster.coordinator(group).await?;
+            cluster.commit_offsets(coordinator, group, offsets).await
+        });
+        match committed.await {
+            Err(error) if error.is(ErrorCode::UnknownMemberId) => Err(has_members(group)),
+            committed => Ok(committed?),
+        }
     }
 
     /// Creates and prints them, each DENY first.

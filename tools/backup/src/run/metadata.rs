@@ -9,7 +9,7 @@ use super::problems::Subject;
 use super::{Session, survey};
 use crate::CommandError;
 
-/// How often a cluster that has its topics is asked for its lineage. Without a quorum, that takes a whole timeout.
+/// How often a cluster that has kept its topics is asked for its lineage. Without a quorum, that takes a whole timeout.
 const LINEAGE_EVERY: Duration = Duration::from_hours(1);
 
 impl<N: Network> Session<'_, N> {
@@ -76,12 +76,13 @@ impl<N: Network> Session<'_, N> {
         Ok(())
     }
 
-    /// Refuses a cluster that has the backup's id, but has lost its metadata and all topics. It would erase the backup's ACLs.
-    /// Returns false while a cluster without the topics does not answer.
+    /// Refuses a cluster that has the backup's id, but has lost its metadata. It would erase the backup's ACLs.
+    /// Returns false while a cluster that may have lost it does not answer.
     async fn check_lineage(&mut self, unlisted: &survey::Codes) -> Result<bool, CommandError> {
         let id = self.writer.manifest().cluster_id.clone();
-        let is_empty = survey::lacks_all_topics(&self.cluster, unlisted, &self.writer);
-        let is_due = is_empty || self.lineage_at.is_none_or(|at| self.elapsed(at) >= LINEAGE_EVERY);
+        let is_doubtful = survey::lacks_proof(&self.cluster, unlisted, &self.writer);
+        let is_due =
+            is_doubtful || self.lineage_at.is_none_or(|at| self.elapsed(at) >= LINEAGE_EVERY);
         if !is_due || !["", survey::cluster_id(&self.cluster)].contains(&&*id) {
             return Ok(true);
         }
@@ -89,12 +90,12 @@ impl<N: Network> Session<'_, N> {
         let before = Lineage(self.writer.manifest().lineage.clone());
         self.lineage_at = Some(began);
         match self.cluster.lineage().await {
-            Ok(now) if is_empty && now.has_lost(&before) => {
-                let found = "a cluster with that id which has lost all its topics".to_owned();
+            Ok(now) if is_doubtful && now.has_lost(&before) => {
+                let found = "a cluster with that id which has lost all its topics, or has got them back from tiered storage".to_owned();
                 return Err(crate::Error::OtherCluster { backup: id, found }.into());
             }
             Ok(now) => self.writer.manifest.lineage = now.0,
-            Err(error) if is_empty && !before.0.is_empty() => {
+            Err(error) if is_doubtful && !before.0.is_empty() => {
                 let failed: Result<(), _> = Err(error);
                 self.problems.note_request(Subject::Metadata, failed, self.is_timeout(began));
                 return Ok(false);

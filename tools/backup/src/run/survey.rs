@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_client::{Acl, Cluster, Committed, Error, Network, TopicConfigs, check};
+use flowstone_client::{Acl, Cluster, Committed, Error, Lineage, Network, TopicConfigs, check};
+use flowstone_config::TopicTiering;
 use flowstone_types::{AclPermission, AclResource};
 use flowstone_wire::messages::MetadataRequest;
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
@@ -90,14 +91,16 @@ pub fn cluster_id(cluster: &Cluster<impl Network>) -> &str {
     cluster.id.as_deref().unwrap_or("unknown")
 }
 
-/// Whether the cluster's last [`metadata`] has none of the backup's present topics, and hides none.
-pub fn lacks_all_topics(
-    cluster: &Cluster<impl Network>,
-    unlisted: &Codes,
-    writer: &Writer,
-) -> bool {
+/// Whether no present topic of the backup proves that the cluster still has its metadata. A topic that the last [`metadata`] hides
+/// counts as a proof.
+pub fn lacks_proof(cluster: &Cluster<impl Network>, unlisted: &Codes, writer: &Writer) -> bool {
+    let before = Lineage(writer.manifest().lineage.clone());
     let is_gone = |topic: &Topic| match cluster.topics().get(&topic.name) {
-        Some(listed) => flowstone_wire::hyphenated(listed.id) != topic.id,
+        Some(listed) => {
+            let may_be_tiered = topic.lacks_configs || TopicTiering::is_set(&topic.configs);
+            flowstone_wire::hyphenated(listed.id) != topic.id
+                || !cluster.is_proof_of(&before, may_be_tiered)
+        }
         None => unlisted.get(&topic.name) == Some(&DELETED),
     };
     writer.manifest().topics.values().filter(|it| it.ended.is_none()).all(is_gone)

@@ -81,6 +81,10 @@ pub struct Format {
     /// without quotes. Write a backslash twice
     #[arg(long, value_name = "FILE")]
     scram_users: Option<PathBuf>,
+    /// Start the cluster with the SCRAM users in a file of `flowstone metadata backup`. A user of the two options above has only
+    /// the password that is given there
+    #[arg(long, value_name = "FILE")]
+    users_from: Option<PathBuf>,
     /// Whether this process becomes the node, so that its user must keep the directories.
     #[arg(skip)]
     is_node: bool,
@@ -116,6 +120,11 @@ impl Format {
             let file = fs::read(path).map_err(|why| why.to_string());
             let users = file.and_then(|file| add_scram::of_file(&file, &config, &providers));
             credentials.extend(users.map_err(|why| anyhow!("{}: {why}", path.display()))?);
+        }
+        if let Some(path) = &self.users_from {
+            let mut saved = flowstone_repair::scram_credentials(&super::metadata::read(path)?)?;
+            saved.retain(|old| credentials.iter().all(|it| it.name != old.name));
+            credentials.extend(saved);
         }
         self.write(common, &config, credentials)
     }

@@ -217,7 +217,7 @@ fn topic_choice(text: &str) -> Result<(String, Option<Uuid>), &'static str> {
     Ok((name.to_owned(), id.map_err(|_| "the id is neither a topic id nor none")?))
 }
 
-fn read<T: Saved>(path: &Path) -> anyhow::Result<T> {
+pub(super) fn read<T: Saved>(path: &Path) -> anyhow::Result<T> {
     let name = path.display();
     let file = std::fs::read(path).with_context(|| name.to_string())?;
     T::from_file(&file.into()).map_err(|error| match error {

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::Args;
+use flowstone_client::Configs;
+use flowstone_client::mirror::{FROM_STORE, is_from_store, marking, names_cluster, state_of};
 use flowstone_config::TopicTiering;
 use flowstone_segments::{Part, TopicDescription, names};
 use flowstone_tiering::Ahead;
@@ -68,6 +70,10 @@ pub struct Restore {
     /// Where a log has other records than the store, delete those of the log
     #[arg(long)]
     prefer_store: bool,
+    /// Create the topics read-only, so that `flowstone backup restore` or `flowstone mirror return` can add their later records.
+    /// The same command without this option makes them writable
+    #[arg(long)]
+    read_only: bool,
     #[command(flatten)]
     confirm: Confirm,
 }
@@ -165,6 +171,12 @@ impl Restore {
             plan.await_leaders(cluster)?;
             Box::pin(store.objects.delete(&plan.preferences())).await?;
             plan.advise();
+            let name = &plan.topic.description.name;
+            let is_asked = !self.read_only && self.asks_for(&plan.topic);
+            if is_asked && is_from_store(&block_on(cluster.topic_config(name))?.own) {
+                block_on(cluster.promote(name))?;
+                eprintln!("flowstone: {name} is writable now.");
+            }
         }
         let mut holes = Vec::new();
         let planned = plans.iter().map(|it| (&it.topic.description.name, Some(&it.starts)));
@@ -283,7 +295,8 @@ impl Restore {
         let Some(leader_epoch) = plan.leader_epoch else { return Ok(()) };
         let TopicDescription { name, partitions, replication_factor, configs, .. } =
             &plan.topic.description;
-        let config = |(key, value): (&str, &str)| {
+        let configs = restored_configs(configs, self.read_only);
+        let config = |(key, value): (&String, &String)| {
             CreatableTopicConfig::default().with_name(string(key)).with_value(Some(string(value)))
         };
         let as_before = (*replication_factor).min(cluster.brokers.len() as i16);
@@ -294,7 +307,7 @@ impl Restore {
             } else {
                 -1
             }))
-            .with_configs(restored_configs(configs).into_iter().map(config).collect());
+            .with_configs(configs.iter().map(config).collect());
         let field = RestoreTopic {
             topic_id: plan.topic.id,
             partitions: *partitions,
@@ -488,6 +501,11 @@ impl Plan {
         for (key, value) in configs.iter().filter(|it| it.0.starts_with("remote.log.")) {
             eprintln!("flowstone: {name} no longer has {key}={value}. Set it with its retention.");
         }
+        if !state_of(&restored_configs(configs, false)).0.is_writable() {
+            eprintln!(
+                "flowstone: {name} is a read-only mirror topic, as before. `flowstone mirror promote --force` makes it writable."
+            );
+        }
         takeover::tell_retention(name, configs);
     }
 }
@@ -510,20 +528,26 @@ fn consequences(plans: &[Plan], store: &str) -> String {
     all.join(" ")
 }
 
-/// The former retention could delete the records before anybody has read them. Throttles and mirrors are of the former cluster.
-fn restored_configs(configs: &BTreeMap<String, String>) -> BTreeMap<&str, &str> {
-    let is_kept = |key: &str| {
-        !key.ends_with(".throttled.replicas")
-            && !key.starts_with("flowstone.mirror.")
-            && !key.starts_with("remote.log.")
-    };
-    let kept = configs
-        .iter()
-        .filter(|it| is_kept(it.0))
-        .map(|(key, value)| (key.as_str(), value.as_str()));
-    let set =
-        RETENTION.map(|key| (key, UNLIMITED)).into_iter().chain([(TopicTiering::KEY, "true")]);
-    [("cleanup.policy", "delete")].into_iter().chain(kept).chain(set).collect()
+/// The former retention could delete the records before anybody has read them. Throttles are of the former cluster. A topic keeps
+/// its place in a mirror, so that the other site still knows it.
+fn restored_configs(former: &Configs, is_read_only: bool) -> Configs {
+    let is_kept =
+        |key: &str| !key.ends_with(".throttled.replicas") && !key.starts_with("remote.log.");
+    let mut configs = former.clone();
+    configs.retain(|key, _| is_kept(key));
+    configs.entry("cleanup.policy".to_owned()).or_insert_with(|| "delete".to_owned());
+    configs.extend(RETENTION.map(|key| (key.to_owned(), UNLIMITED.to_owned())));
+    configs.insert(TopicTiering::KEY.to_owned(), "true".to_owned());
+    let (state, source) = state_of(former);
+    // The mark of a backup would say that the topic has all restored records.
+    let is_of_mirror = names_cluster(source);
+    if !is_of_mirror {
+        configs.retain(|key, _| !key.starts_with("flowstone.mirror."));
+    }
+    if is_read_only && (state.is_writable() || !is_of_mirror) {
+        configs.extend(marking(FROM_STORE));
+    }
+    configs
 }
 
 /// The leader needs the epochs and the producers of the `last` segment. The offsets from `end` on are used again, so no damaged

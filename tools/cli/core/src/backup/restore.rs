@@ -23,7 +23,8 @@ Examples:
   flowstone backup restore /mnt/backup orders --as orders-before --until 2026-03-01T12:00Z --no-groups
   flowstone backup restore /mnt/backup --all --all-acls
 
-The target must be Flowstone, and must not have the topic. After a failure, the same command continues.
+The target must be Flowstone, and must not have the topic, except from `flowstone tiered restore --read-only`.
+After a failure, the same command continues.
 Records that the source had deleted come back: the command prints their offsets, and does not ask.
 It asks if it would give a right that the cluster does not give now, if the backup could not read ACLs or
 groups, or if --until would give a compacted topic keys that it did not have.";
@@ -34,7 +35,7 @@ pub struct Restore {
     #[command(flatten)]
     location: Location,
     /// The topics to restore
-    #[arg(required_unless_present = "all")]
+    #[arg(required_unless_present_any = ["all", "all_acls"])]
     topics: Vec<String>,
     /// Restore every topic that the cluster had at the time of the backup, or at --until
     #[arg(long, conflicts_with = "topics")]
@@ -60,13 +61,15 @@ pub struct Restore {
     /// Do not restore the ACLs that name the topic
     #[arg(long)]
     no_acls: bool,
-    /// Restore every ACL of the backup: also prefixed ACLs, and those of groups and of the cluster
+    /// Restore every ACL of the backup: also prefixed ACLs, and those of groups and of the cluster. Without topics or
+    /// --all, restore only these
     #[arg(long, conflicts_with = "no_acls")]
     all_acls: bool,
     /// Leave a gap for each damaged or missing object, instead of stopping. The exit status is then 5
     #[arg(long)]
     skip_damaged: bool,
-    /// Leave the topics that the cluster has as they are, and restore the others
+    /// Leave the topics that the cluster has as they are, and restore the others. In a rebuilt cluster, a topic from tiered storage or
+    /// from a mirror gets the offsets that its groups lack
     #[arg(long)]
     skip_existing: bool,
     /// Also restore partitions whose backup has not reached the source's end offset
@@ -90,6 +93,7 @@ impl Restore {
         }
         let options = Options {
             topics: self.topics.clone(),
+            only_acls: self.topics.is_empty() && !self.all,
             new_name: self.new_name.clone(),
             configs: self.config.iter().cloned().collect(),
             generation: self.generation,

@@ -1,0 +1,263 @@
+"""A site loses all its disks, while its backup and its mirror run. The procedure is that of docs/backup.md."""
+
+import json
+import os
+import shlex
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from harness import logins, transactions
+from harness.cluster import CLUSTER_ID
+from harness.command import PATIENT, Command
+from harness.mirror import Mirror, committed, produce
+from harness.page import Operator, procedures
+from harness.places import free_port
+from harness.secured import is_kafka
+from harness.site import Site
+from harness.tiered import Directory
+from harness.until import eventually
+
+pytestmark = [pytest.mark.whole, pytest.mark.skipif(is_kafka(), reason="the procedure is Flowstone's")]
+SETTINGS = {
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "allow.everyone.if.no.acl.found": "true",
+    "super.users": "User:ANONYMOUS",
+    "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,USERS:SASL_PLAINTEXT",
+    "sasl.enabled.mechanisms": "SCRAM-SHA-512",
+    "offsets.topic.replication.factor": "1",
+    "offsets.topic.num.partitions": "1",
+}
+SCRAM = "org.apache.kafka.common.security.scram.ScramLoginModule required"
+UPLOADED = [f"uploaded {number}" for number in range(20)]
+LATER = [f"later {number}" for number in range(5)]
+READERS = [("User:clerk", "allow"), ("User:intern", "deny")]
+
+
+class Cluster:
+    """One node with a tiered store, a schema registry, and a listener for SCRAM users."""
+
+    def __init__(self, folder: Path) -> None:
+        self.site = Site(folder, None, ["broker,controller"])
+        self.host = self.site.hosts[1]
+        self.users, self.registry = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
+        listeners = f"PLAINTEXT://{self.host.bootstrap},USERS://{self.users},CONTROLLER://{self.host.controller}"
+        own = {"listeners": listeners, "flowstone.registry.listener": self.registry, "flowstone.registry.security.listener.name": "PLAINTEXT"}
+        self.host.configure(self.host.controller, SETTINGS | Directory(folder / "store").settings | own)
+        self.cli = Command(self.host.bootstrap, *PATIENT)
+
+    def start(self, cluster_id: str = CLUSTER_ID) -> None:
+        self.host.format("--standalone", cluster_id=cluster_id)
+        self.host.start()
+
+    def read(self, topic: str) -> list[str]:
+        values: list[str] = transactions.read(self.host.bootstrap, topic)
+        return values
+
+    def read_as(self, user: str, topic: str) -> subprocess.CompletedProcess[str]:
+        jaas = f'{SCRAM} username="{user}" password="of-{user}";'
+        keys = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "SCRAM-SHA-512", "sasl.jaas.config": jaas}
+        login = logins.write(self.host.folder / f"{user}.properties", keys)
+        done: subprocess.CompletedProcess[str] = Command(self.users, "--command-config", str(login)).run(f"consume {topic} --from beginning --exit")
+        return done
+
+    def acls(self, option: str = "") -> list[tuple[str, str]]:
+        return sorted((row["principal"], row["permission"].lower()) for row in self.cli(f"acls list {option}") if "ANONYMOUS" not in row["principal"])
+
+    def schemas(self, line: str) -> object:
+        return self.cli(f"schemas {line} --schema-registry http://{self.registry}")
+
+    def upload(self, topic: str) -> None:
+        """Uploads all records, and leaves the later ones on the disk."""
+        self.cli(f"configs set --topic {topic} local.retention.ms=1")
+        eventually(lambda: all(it["local_start"] == it["end"] for it in self.cli(f"topics describe {topic}")[0]["partitions"]))
+        self.cli(f"configs delete --topic {topic} local.retention.ms")
+
+    def restore_from_store(self) -> str:
+        return str(self.cli.fails(f"tiered restore -c {self.host.properties} --yes", 0))
+
+
+class Plant(Cluster):
+    """The site that is lost, with its backup and its mirror."""
+
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        super().__init__(folder / "plant")
+        self.stack, self.backup = stack, folder / "backup"
+        stack.callback(self.site.close)
+        self.start()
+        for user in ("clerk", "intern"):
+            self.cli(f"users set {user}", f"of-{user}")
+        self.cli("topics create history -p 1 -c remote.storage.enable=true")
+        self.cli("topics create orders -p 1 -c max.message.bytes=50000")
+        produce(self.host, "history", UPLOADED)
+        self.upload("history")
+        for topic in ("history", "orders"):
+            self.cli(f"acls add --principal User:clerk --operation Read --topic {topic}")
+            self.cli(f"acls add --deny --principal User:intern --operation Read --topic {topic}")
+        self.cli("acls add --principal User:shop --operation Write --transactional-id shop")
+
+    def run_backup(self) -> None:
+        """Starts the backup again after each failure, as systemd does."""
+        line = shlex.join([*self.cli.words[:3], "backup", "run", str(self.backup), "--interval", "1s"])
+        with self.backup.with_suffix(".log").open("wb") as log:
+            loop = subprocess.Popen(["sh", "-c", f"while :; do {line}; sleep 1; done"], stdout=log, stderr=log, start_new_session=True)
+        self.stack.callback(loop.wait)
+        self.stack.callback(os.killpg, loop.pid, signal.SIGKILL)
+
+    def manifests(self) -> int:
+        latest = self.backup / "latest"
+        return max((int(it.stem) for it in (self.backup / "manifests").glob("*.json")), default=0) if latest.exists() else 0
+
+    def refusals(self) -> int:
+        return self.backup.with_suffix(".log").read_text().count("Use another location")
+
+    def new_mirror(self) -> tuple[Cluster, Mirror]:
+        cloud = Cluster(self.site.folder.with_name("cloud"))
+        self.stack.callback(cloud.site.close)
+        cloud.start(self.cli.run("random-uuid").stdout.strip())
+        keys = {"plant->cloud.enabled": "true", "cloud->plant.enabled": "true", "mode": "exact", "topics": "history, orders, _schemas"}
+        keys |= {f"{work}.interval.seconds": "1" for work in ("sync.group.offsets", "sync.topic.acls", "refresh.topics")}
+        keys["replication.policy.class"] = "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"
+        clusters = {"plant": {"bootstrap.servers": self.host.bootstrap}, "cloud": {"bootstrap.servers": cloud.host.bootstrap}}
+        mirror = Mirror(self.site.folder / "mirror.properties", clusters, keys)
+        self.stack.callback(mirror.stop, signal.SIGKILL)
+        mirror.start()
+        eventually(lambda: mirror.has_caught_up() and cloud.acls("--topic history") == READERS)
+        return cloud, mirror
+
+
+@pytest.fixture
+def plant(run_folder: Path, name: str) -> Iterator[Plant]:
+    with ExitStack() as stack:
+        yield Plant(run_folder / name, stack)
+
+
+@pytest.mark.parametrize("has_second_site", [False, True])
+def test_the_procedure_brings_everything_back(plant: Plant, has_second_site: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    host = plant.host
+    schema = host.folder / "order.avsc"
+    schema.write_text(json.dumps({"type": "record", "name": "Order", "fields": []}))
+    plant.schemas(f"register orders-value {schema}")
+    plant.cli("topics create local -p 1")
+    records = {"history": UPLOADED + LATER, "orders": list(LATER), "local": list(LATER)}
+    offsets = {("billing", "history"): 23, ("connect-sink", "history"): 7, ("billing", "orders"): 4, ("connect-sink", "orders"): 2, ("billing", "local"): 1}
+    for topic in records:
+        produce(host, topic, LATER)
+    for (group, topic), offset in offsets.items():
+        committed(host, group, topic, offset)
+    acls, schemas = plant.acls(), plant.schemas("list")
+    plant.cli(f"metadata backup {host.folder / 'metadata.backup'}")
+    plant.run_backup()
+    eventually(lambda: plant.manifests() >= 2)
+    if has_second_site:
+        cloud, mirror = plant.new_mirror()
+        eventually(lambda: committed(cloud.host, "billing", "history") == 23)
+    host.lose_disk()
+
+    plant.site.hosts[4] = host
+    monkeypatch.setenv("CONTROLLERS", plant.site.initial)
+    operator = Operator(plant.site, each_node=[host], each_other_node=[], one_broker=[host])
+    blocks = [[line.replace("/mnt/backup", str(plant.backup)) for line in block] for block in procedures("backup.md")["Recover from a total loss"]]
+    promote, create, attach, copy_back, restore, fail_back = blocks
+    if has_second_site:
+        operator.run(promote)
+        produce(cloud.host, "history", ["in the cloud"])
+        records["history"].append("in the cloud")
+    operator.run(create + attach)
+    assert "TOPIC_AUTHORIZATION_FAILED" in plant.read_as("intern", "history").stderr
+    refusals = plant.refusals()
+    eventually(lambda: plant.refusals() >= refusals + 2)
+    if has_second_site:
+        assert "forked" not in operator.run(copy_back)
+        eventually(lambda: mirror.has_caught_up() and len(mirror.status("--to plant")) == 3 and committed(host, "billing", "orders") == 4)
+    operator.run(restore)
+    if has_second_site:
+        operator.run(fail_back)
+        eventually(mirror.has_caught_up)
+        assert cloud.acls("--topic history") == READERS
+
+    assert {place: committed(host, *place) for place in offsets} == offsets
+    assert (plant.acls(), plant.schemas("list")) == (acls, schemas)
+    assert plant.cli("topics describe orders")[0]["configs"]["max.message.bytes"] == "50000"
+    for topic, values in records.items():
+        produce(host, topic, ["new"])
+        assert plant.read_as("clerk", topic).stdout.splitlines() == [*values, "new"]
+    for topic in ("history", "orders"):
+        assert "TOPIC_AUTHORIZATION_FAILED" in plant.read_as("intern", topic).stderr
+
+
+def test_the_backup_outlasts_a_tiered_restore_and_gives_the_topic_its_groups(plant: Plant) -> None:
+    produce(plant.host, "history", LATER)
+    for group, offset in (("early", 7), ("late", 23), ("running", 3)):
+        committed(plant.host, group, "history", offset)
+    acls, run = plant.acls(), f"backup run {plant.backup} --once"
+    plant.cli.fails(run, 0)
+    plant.host.lose_disk()
+    plant.start()
+    plant.restore_from_store()
+    assert "Use another location" in plant.cli.run(run).stderr
+    produce(plant.host, "history", ["new"] * 10)
+    committed(plant.host, "running", "history", 25)
+    said = plant.cli.fails(f"backup restore {plant.backup} --all --all-acls --skip-existing --yes", 0)
+    assert "history-0 lacks the backup's offsets 20 to 24" in said
+    assert [committed(plant.host, group, "history") for group in ("early", "late", "running")] == [7, 20, 25]
+    assert (plant.acls(), plant.read("orders")) == (acls, [])
+
+
+@pytest.mark.parametrize("keeps_id", [True, False])
+def test_the_copy_keeps_its_acls_and_gives_them_to_the_rebuilt_site(plant: Plant, keeps_id: bool) -> None:
+    cloud, mirror = plant.new_mirror()
+    if not keeps_id:
+        mirror.stop()
+    plant.host.lose_disk()
+    plant.start(CLUSTER_ID if keeps_id else plant.cli.run("random-uuid").stdout.strip())
+    mirror.stop()
+    plant.restore_from_store()
+    if keeps_id:
+        mirror.start()
+        eventually(lambda: mirror.has_logged("history keeps its ACLs") or mirror.has_logged("removed the ACL"))
+    mirror.rows("promote --to cloud history --force")
+    assert cloud.acls("--topic history") == READERS
+    produce(cloud.host, "history", LATER)
+    assert [row["state"] for row in mirror.rows("return --to plant history --dry-run")] == ["can return"]
+    mirror.rows("return --to plant history")
+    if not keeps_id:
+        mirror.start()
+    mirror.rows("promote --to plant history")
+    assert (plant.acls("--topic history"), plant.read("history")) == (READERS, UPLOADED + LATER)
+
+
+def test_a_forced_promotion_takes_no_acl_from_the_copy_of_a_rebuilt_site(plant: Plant) -> None:
+    cloud, mirror = plant.new_mirror()
+    mirror.stop()
+    plant.host.lose_disk()
+    plant.start()
+    plant.restore_from_store()
+    assert "history keeps its ACLs" in mirror.fails("promote --to cloud history --force", 0)
+    assert cloud.acls("--topic history") == READERS
+
+
+def test_a_mirror_topic_stays_one(plant: Plant) -> None:
+    cloud, mirror = plant.new_mirror()
+    mirror.stop()
+    cloud.upload("history")
+    cloud.host.lose_disk()
+    cloud.start(plant.cli.run("random-uuid").stdout.strip())
+    assert "is a read-only mirror topic, as before" in cloud.restore_from_store()
+    produce(plant.host, "history", LATER)
+    mirror.start()
+    eventually(mirror.has_caught_up)
+    assert cloud.read("history") == UPLOADED + LATER
+
+
+def test_a_read_only_topic_becomes_writable_without_a_backup(plant: Plant) -> None:
+    plant.host.lose_disk()
+    plant.start()
+    plant.cli(f"tiered restore -c {plant.host.properties} --read-only --yes")
+    assert "read-only" in plant.cli.fails("produce history", 4, "early\n")
+    plant.restore_from_store()
+    produce(plant.host, "history", LATER)
+    assert plant.read("history") == UPLOADED + LATER
