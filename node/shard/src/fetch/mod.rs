@@ -52,8 +52,8 @@ pub struct Reads {
     pub has_waited: bool,
     /// For how long it has waited between its rounds.
     pub waited_nanos: u64,
-    /// The longest wait of a round for memory or for another shard, in nanoseconds.
-    pub longest_wait: Option<(u64, Cause)>,
+    /// The cause of its longest wait for memory or for another shard.
+    pub awaited: Option<Cause>,
 }
 
 /// Reads partitions until the limits are met. Errors and diverging logs end the wait at once.
@@ -110,7 +110,8 @@ pub async fn read(
         if is_last {
             let found = places.due().filter_map(|place| place.found().ok());
             found.for_each(|found| client.touches(found.owner));
-            return Some(Reads { results, memory, has_waited, waited_nanos, longest_wait });
+            let awaited = longest_wait.map(|(_, cause)| cause);
+            return Some(Reads { results, memory, has_waited, waited_nanos, awaited });
         }
         drop(memory);
         let resting = |read: ReadResult| read.ok().filter(|_| limits.is_session)?.resting();

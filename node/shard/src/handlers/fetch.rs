@@ -65,11 +65,11 @@ pub(super) async fn answer(
     // The request keeps its frame in memory, and a fetch at the log's end may wait long.
     drop(request);
     let read = fetch::read(shard, client, permissions, waiting, plan.places, limits).await;
-    let Some(read) = read else {
+    let Some(Reads { results: mut reads, memory, has_waited, waited_nanos, awaited }) = read else {
         return without_partitions(call, is_follower, FetchResponse::default());
     };
-    let timeline = Timeline::of_fetch(shard.index, client.queued_nanos, began, &read);
-    let Reads { results: mut reads, memory, has_waited, .. } = read;
+    let timeline =
+        Timeline::of_fetch(shard.index, client.queued_nanos, began, waited_nanos, &reads, awaited);
     let partition = |(_, at)| Some(plan.places.at(at).found().ok()?.id);
     shard.stages.note_ready(Timed::fetch(is_follower), &timeline, partition);
     let is_session = plan.session_id != 0;

@@ -1,8 +1,8 @@
 //! Follows one request through its stages, and keeps its longest wait.
 
 use super::names::{Stage, Timed};
-use crate::fetch::Reads;
 use flowstone_replicas::causes::Cause;
+use flowstone_replicas::fetch::partition_read::ReadResult;
 use flowstone_replicas::partition::CommitWait;
 use flowstone_runtime::turn_began;
 use flowstone_types::Instant;
@@ -66,28 +66,35 @@ impl Timeline {
         self.compare(longer, Some(position), None);
     }
 
-    /// The same as [`Timeline::new`] for a fetch that has got these `reads` by now.
+    /// The same as [`Timeline::new`] for a fetch that has got these `reads` by now, and has waited `waited_nanos` for records.
+    /// `awaited` is the cause of its longest wait for memory or for another shard.
     #[inline]
-    pub fn of_fetch(shard: usize, queued_nanos: u64, began: Instant, reads: &Reads) -> Self {
+    pub fn of_fetch(
+        shard: usize,
+        queued_nanos: u64,
+        began: Instant,
+        waited_nanos: u64,
+        reads: &[ReadResult],
+        awaited: Option<Cause>,
+    ) -> Self {
         let mut timeline = Self::new(shard, queued_nanos, began);
         let now = turn_began();
-        timeline.count(Stage::Remote, Instant(began.0 + reads.waited_nanos));
+        timeline.count(Stage::Remote, Instant(began.0 + waited_nanos));
         let nanos = timeline.count(Stage::Local, now);
         if nanos > 0 {
-            timeline.has_read(shard, nanos, reads, now);
+            timeline.has_read(nanos, reads, awaited.unwrap_or(Cause::Shard(shard as u16)), now);
         }
         timeline
     }
 
-    /// The rounds of a fetch have taken `nanos`. If its reads do not explain that, the longest wait of a round does.
-    fn has_read(&mut self, shard: usize, nanos: u64, reads: &Reads, now: Instant) {
-        let results = reads.results.iter().enumerate();
+    /// The rounds of a fetch have taken `nanos`. If its reads do not explain that, `cause` does.
+    fn has_read(&mut self, nanos: u64, reads: &[ReadResult], cause: Cause, now: Instant) {
+        let results = reads.iter().enumerate();
         let waits = results.filter_map(|(at, it)| Some((it.as_ref().ok()?.wait?, at)));
         let read_nanos: u64 = waits.clone().map(|((nanos, _), _)| nanos).sum();
         if let Some(((_, cause), at)) = waits.max().filter(|_| read_nanos * 2 >= nanos) {
             self.compare(Wait { stage: Stage::Local, cause, nanos }, Some((0, at)), None);
         } else {
-            let cause = reads.longest_wait.map_or(Cause::Shard(shard as u16), |(_, cause)| cause);
             self.compare(Wait { stage: Stage::Local, cause, nanos }, None, Some(now));
         }
     }
