@@ -95,29 +95,31 @@ def caveats(results: Sequence[Result], figures: Sequence[Figure]) -> list[str]:
     found = []
     if any(figure.doubted for figure in figures):
         causes = ", ".join(LIMITS[kind][0].lower() + LIMITS[kind][1:] for kind in scores.OUTSIDE if kind in kinds)
-        found.append(f"The rates with * are not what these servers can carry. They were limited by: {causes}.")
+        found.append(f"The figures with * are not what these servers can do. They were limited by: {causes}.")
     setup = results[0].samples[0]["searches"][0]["setup"]
     if {it["host"] for it in setup["brokers"]} & {it["host"] for it in setup["client_cpus"]}:
-        found.append("The clients ran on the brokers' hosts. Both brokers answer such clients by another path than those behind a network.")
+        found.append("The clients ran on the brokers' hosts. Flowstone answers such clients by another path than remote ones.")
     return found
 
 
 def card(title: str, ours: Result, theirs: Result, figures: Sequence[Figure]) -> str:
+    """Each factor is the range over the client settings, so no favourable one stands alone."""
+
     def pairs(key: str) -> list[tuple[float, float]]:
-        return [(our, their) for it in figures if it.key == key and (our := it.value(ours)) and (their := it.value(theirs))]
+        values = [(it.value(ours), it.value(theirs)) for it in figures if it.key == key]
+        return [(our, their) for our, their in values if our is not None and their]
 
-    def spread(values: Iterable[float], form: str, unit: str) -> str:
-        return "&ndash;".join(dict.fromkeys(format(value, form) for value in (min(values), max(values)))) + unit
+    def factors(key: str, scale: int, form: str, unit: str) -> str:
+        values = [scale * our / their for our, their in pairs(key)]
+        mark = "*" if any(result in it.doubted for it in figures if it.key == key for result in (ours, theirs)) else ""
+        return "&ndash;".join(dict.fromkeys(format(value, form) for value in (min(values), max(values)))) + unit + mark
 
-    lines = []
-    if rates := [our / their for our, their in pairs("rate")]:
-        is_doubted = any(result in it.doubted for it in figures for result in (ours, theirs))
-        lines.append((spread(rates, ".1f", " &times;*" if is_doubted else " &times;"), "Kafka's sustained rate"))
-    if times := [100 * our / their for our, their in pairs("cpu")]:
-        lines.append((spread(times, ".0f", " %"), "of Kafka's CPU time"))
-    lines += [(f"{our:.1f} s", f"gap after a kill; Kafka: {their:.1f} s") for our, their in pairs("kill")]
-    told = "".join(f"<p><b>{figure}</b>{words}</p>" for figure, words in lines)
-    return f'<div class="card"><h3>{title}</h3><small>{escape(ours.name)} has</small>{told}</div>' if lines else ""
+    lines = [f"<b>{factors('rate', 1, '.1f', ' &times;')}</b>Kafka's sustained rate" if pairs("rate") else "Kafka met the bound at no rate"]
+    if pairs("cpu"):
+        lines.append(f"<b>{factors('cpu', 100, '.0f', ' %')}</b>of Kafka's CPU time")
+    lines += [f"<b>{our:.1f} s</b>gap after a kill; Kafka: {their:.1f} s" for our, their in pairs("kill")]
+    told = "".join(f"<p>{line}</p>" for line in lines)
+    return f'<div class="card"><h3>{title}</h3><small>{escape(ours.name)}, over all client settings</small>{told}</div>'
 
 
 def score_table(results: Sequence[Result], figures: Sequence[Figure]) -> str:
@@ -134,7 +136,7 @@ def score_table(results: Sequence[Result], figures: Sequence[Figure]) -> str:
 
 def score(figure: Figure, result: Result, results: Sequence[Result]) -> str:
     if (value := figure.value(result)) is None:
-        return "<td></td>"
+        return "<td><small>&ndash;</small></td>"
     longest = max(figure.value(it) or 0 for it in results) or 1
     is_lost = any(figure.is_lost(ours, theirs) for _, ours, theirs in scores.rivals_of(results) if ours is result)
     rounds = figure.rounds[result]
@@ -160,7 +162,7 @@ def footnote(results: Sequence[Result]) -> str:
     rounds = " or ".join(map(str, sorted({len(it.samples) for it in results})))
     figures = "Each figure is from one round." if rounds == "1" else f"Each figure is the median of {rounds} rounds."
     lost = " <mark>A shaded figure</mark> loses to Kafka with the same promise, or with its defaults." if scores.rivals_of(results) else ""
-    return f"&uarr; More is better. &darr; Less is better. {figures}{lost}"
+    return f"&uarr; More is better. &darr; Less is better. {figures} A dash is a rate that was not carried, or not measured.{lost}"
 
 
 def losses(results: Sequence[Result], figures: Sequence[Figure]) -> str:

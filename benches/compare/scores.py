@@ -21,6 +21,8 @@ RIVALS = {
 }
 # With these limits, a rate is not what the servers can carry.
 OUTSIDE = ("client", "others", "compilers", "cap")
+# These also falsify latencies and CPU times.
+DISTURBING = ("others", "compilers")
 
 
 @dataclass(frozen=True, eq=False)
@@ -59,7 +61,7 @@ class Figure:
     digits: int
     more_is_better: bool
     rounds: Mapping[Result, Sequence[float]]
-    doubted: Sequence[Result] = ()  # Something outside the servers has limited these.
+    doubted: Sequence[Result] = ()  # These had a limit of OUTSIDE that changes the figure.
 
     def value(self, result: Result) -> float | None:
         return round(median(self.rounds[result]), self.digits) if self.rounds[result] else None
@@ -107,8 +109,10 @@ def figures_of(results: Sequence[Result]) -> list[Figure]:
 
 
 def common_rates(results: Sequence[Result], setting: str) -> list[int]:
-    """The rates that every side has carried, from the lowest."""
-    rates = [{step["rate"] for step in result.steps(setting) if not search.remark(step)} for result in results if result.searches(setting)]
+    """The rates that all sides have carried, from the lowest. Kafka with a flush may carry so little that it would leave the others nearly idle."""
+    measured = [result for result in results if result.searches(setting)]
+    deciding = [result for result in measured if result.side != "kafka-flush"] if any(it.side == "kafka" for it in measured) else measured
+    rates = [{step["rate"] for step in result.steps(setting) if not search.remark(step)} for result in deciding]
     return sorted(set.intersection(*rates))
 
 
@@ -122,16 +126,19 @@ def of_setting(results: Sequence[Result], setting: str, example: Json) -> Iterat
         steps = {result: [step for step in result.steps(setting) if step["rate"] == rate and not search.remark(step)] for result in results}
         return {result: [median(values)] if (values := [it[key] for it in own if it[key] is not None]) else [] for result, own in steps.items()}
 
-    doubted = [result for result in results if set(result.limits(setting)) & set(OUTSIDE)]
+    def figure(key: str, title: str, unit: str, rounds: Mapping[Result, Sequence[float]]) -> Figure:
+        is_rate = unit == "records/s"
+        doubted = [result for result in results if set(result.limits(setting)) & set(OUTSIDE if is_rate else DISTURBING)]
+        return Figure(key, group, title, unit, 0 if is_rate else 1, is_rate, rounds, doubted)
+
     sustained = of_searches(lambda it: it["best"]["rate"] if it["best"] else 0)
-    yield Figure("rate", group, f"Highest sustained rate within a p99 of {example['bound_ms']:g} ms", "records/s", 0, True, sustained, doubted)
-    yield Figure("saturated", group, "Rate at saturation", "records/s", 0, True, of_searches(lambda it: it["saturated"] and search.sustained(it["saturated"])))
+    yield figure("rate", f"Highest sustained rate, p99 within {example['bound_ms']:g} ms", "records/s", sustained)
+    yield figure("saturated", "Rate at saturation", "records/s", of_searches(lambda it: it["saturated"] and search.sustained(it["saturated"])))
     if rates := common_rates(results, setting):
-        yield Figure("p50", group, f"Median latency at {rates[0]:,} records/s", "ms", 1, False, at(rates[0], "p50_ms"))
-        yield Figure("p99", group, f"p99 latency at {rates[-1]:,} records/s", "ms", 1, False, at(rates[-1], "p99_ms"))
-        yield Figure("cpu", group, f"CPU time for a record at {rates[-1]:,} records/s", "µs", 1, False, at(rates[-1], "machine_us_per_record"))
-    full = of_searches(lambda it: it["saturated"] and it["saturated"]["machine_us_per_record"])
-    yield Figure("cpu", group, "CPU time for a record at saturation", "µs", 1, False, full)
+        yield figure("p50", f"Median latency at {rates[0]:,} records/s", "ms", at(rates[0], "p50_ms"))
+        yield figure("p99", f"p99 latency at {rates[-1]:,} records/s", "ms", at(rates[-1], "p99_ms"))
+        yield figure("cpu", f"CPU time/record at {rates[-1]:,} records/s", "µs", at(rates[-1], "machine_us_per_record"))
+    yield figure("cpu", "CPU time/record at saturation", "µs", of_searches(lambda it: it["saturated"] and it["saturated"]["machine_us_per_record"]))
 
 
 def of_incidents(results: Sequence[Result]) -> Iterator[Figure]:

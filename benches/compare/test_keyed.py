@@ -288,9 +288,16 @@ def test_the_page_names_each_row_in_which_kafka_wins():
 
     assert "In no row" in losses(flowstone=sample(1, 8000), kafka=sample(1, 8000))
     lost = losses(flowstone=sample(1, 8000), kafka_flush=sample(1, 4000, 0.5), flowstone_written=sample(1, 32_000), kafka=sample(1, 16_000))
-    assert "within a p99 of 50 msDefaults16,000 against 8,000 records/s\n" in lost
+    assert "within 50 msDefaults16,000 against 8,000 records/s\n" in lost
     assert "A broker is killed0.50 against 1.00 s\n" in lost
     assert "32,000" not in lost
+
+
+def test_kafka_with_a_flush_does_not_choose_the_rate_at_which_costs_are_compared():
+    sides = (("flowstone", 64_000), ("kafka", 16_000), ("kafka-flush", 1))
+    text = Parsed(document(*((side, side, [sample(1, knee)]) for side, knee in sides))).text
+    assert "CPU time/record at 32,000 records/s" in text
+    assert "Kafka met the bound at no rate" in text
 
 
 def test_two_runs_share_a_page_and_their_names_are_only_text():
