@@ -6,6 +6,7 @@ use std::io::Write;
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
+use flowstone_formats::NULL_VALUE;
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 
@@ -25,13 +26,25 @@ pub(crate) struct JsonText<'a> {
     pub field: Option<&'a str>,
     /// See [`Shown::types`].
     pub types: BTreeSet<&'a str>,
+    /// Whether a record is named if the JSON fits another record of its union too.
+    pub names_records: bool,
+    /// Whether such a record was not named.
+    pub lacks_name: bool,
     warning: Option<String>,
 }
 
 impl<'a> JsonText<'a> {
     pub(crate) fn for_value(value: &[u8]) -> Self {
         let bytes_max = (BYTES_ALWAYS + GROWTH_MAX * value.len()).min(OUTPUT_BYTES_MAX);
-        Self { bytes: Vec::new(), bytes_max, field: None, types: BTreeSet::new(), warning: None }
+        Self {
+            bytes: Vec::new(),
+            bytes_max,
+            field: None,
+            types: BTreeSet::new(),
+            names_records: false,
+            lacks_name: false,
+            warning: None,
+        }
     }
 
     /// Whether another value may be written at this depth.
@@ -43,6 +56,23 @@ impl<'a> JsonText<'a> {
             return Err(Cause::JsonTooLong);
         }
         Ok(())
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn since(&self, start: usize) -> &[u8] {
+        &self.bytes[start..]
+    }
+
+    /// Puts the value that begins at `start` into an object that names its branch of a union.
+    pub(crate) fn name_branch(&mut self, start: usize, name: &str) {
+        let value = self.bytes.split_off(start);
+        self.raw('{');
+        self.name(&format!("@{name}"));
+        self.bytes.extend(value);
+        self.raw('}');
     }
 
     /// Appends what is JSON already.
@@ -94,8 +124,10 @@ impl<'a> JsonText<'a> {
     }
 
     pub(crate) fn finish(self) -> Shown {
+        let json = String::from_utf8(self.bytes).expect("only text was written");
         Shown {
-            json: String::from_utf8(self.bytes).expect("only text was written"),
+            json: if json == "null" { NULL_VALUE.to_owned() } else { json },
+            with_record_names: None,
             types: self.types.into_iter().map(str::to_owned).collect(),
             warning: self.warning,
         }

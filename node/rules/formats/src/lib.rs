@@ -18,4 +18,6 @@ mod schema;
 pub mod varint;
 
 pub use errors::{Incompatibility, InvalidSchema, InvalidValue, NotEncoded, TooComplex};
-pub use schema::{Form, Format, Payload, Reference, Schema};
+pub use limits::Effort;
+pub use protobuf::Rendering;
+pub use schema::{Form, Format, NULL_VALUE, Payload, Reference, Schema};

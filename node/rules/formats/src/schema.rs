@@ -2,8 +2,12 @@
 
 use crate::limits::SCHEMA_BYTES_MAX;
 use crate::{
-    Incompatibility, InvalidSchema, InvalidValue, NotEncoded, TooComplex, avro, json, protobuf,
+    Effort, Incompatibility, InvalidSchema, InvalidValue, NotEncoded, Rendering, TooComplex, avro,
+    json, protobuf,
 };
+
+/// The JSON of a whole key or value that has a schema and is null. A plain `null` means a record without a key or a value.
+pub const NULL_VALUE: &str = r#"{"@null":null}"#;
 
 /// The format of a schema.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -137,7 +141,24 @@ impl Schema {
     /// The text for `format=serialized`: a `FileDescriptorProto` in base64. Only Protobuf has one.
     pub fn serialized(&self) -> Option<String> {
         match self {
-            Self::Protobuf(schema) => Some(schema.serialized()),
+            Self::Protobuf(schema) => Some(schema.serialized(false)),
+            Self::Avro(_) | Self::Json(_) => None,
+        }
+    }
+
+    /// The same for a text that may have lost the option `map_entry`. As in Karapace's descriptors, a field that looks like a
+    /// map is not declared to be a list of messages.
+    pub fn serialized_with_unmarked_maps(&self) -> Option<String> {
+        match self {
+            Self::Protobuf(schema) => Some(schema.serialized(true)),
+            Self::Avro(_) | Self::Json(_) => None,
+        }
+    }
+
+    /// The text that another registry stores for this schema. Only Protobuf has one.
+    pub fn rendered(&self, rendering: Rendering) -> Option<String> {
+        match self {
+            Self::Protobuf(schema) => Some(schema.rendered(rendering)),
             Self::Avro(_) | Self::Json(_) => None,
         }
     }
@@ -170,10 +191,19 @@ impl Schema {
 
     /// Checks a whole value. A value that cannot be checked within the limits is invalid.
     pub fn validate(&self, payload: Payload<'_>) -> Result<(), InvalidValue> {
+        self.validate_within(payload, Effort::UNLIMITED).expect("this effort is enough")
+    }
+
+    /// The same. `None` if the verdict needs more than this effort.
+    pub fn validate_within(
+        &self,
+        payload: Payload<'_>,
+        effort: Effort,
+    ) -> Option<Result<(), InvalidValue>> {
         match self {
-            Self::Avro(schema) => schema.validate(payload),
-            Self::Protobuf(schema) => schema.validate(payload),
-            Self::Json(schema) => schema.validate(payload),
+            Self::Avro(schema) => schema.validate(payload, effort),
+            Self::Protobuf(schema) => Some(schema.validate(payload)),
+            Self::Json(schema) => schema.validate(payload, effort),
         }
     }
 
@@ -189,6 +219,9 @@ impl Schema {
     /// Encodes JSON in the form that `flowstone consume --decode` prints. Returns the bytes that follow the schema's id, with
     /// Protobuf's message indexes. `name` chooses a Protobuf message, or a record of an Avro union.
     pub fn encode(&self, json: &str, name: Option<&str>) -> Result<Vec<u8>, NotEncoded> {
+        let is_null =
+            json.contains("@null") && json.split_whitespace().collect::<String>() == NULL_VALUE;
+        let json = if is_null { "null" } else { json };
         match self {
             Self::Avro(schema) => schema.encode(json, name),
             Self::Protobuf(schema) => schema.encode(json, name),

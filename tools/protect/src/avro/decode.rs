@@ -1,6 +1,6 @@
-//! An Avro value as JSON. A union is written as its value, without the name of the branch.
+//! An Avro value as JSON. A union is written as its value. The branch is named only if `--encode` would choose another.
 
-use flowstone_formats::avro::{Schema, Type, TypeId};
+use flowstone_formats::avro::{Schema, Type, TypeId, Unnamed};
 
 use super::input::Input;
 use super::logical::{text_of_bytes, text_of_integer};
@@ -62,7 +62,8 @@ impl Decoder<'_, '_> {
                 self.out.string(&symbols[self.input.index(symbols.len())?]);
             }
             Type::Union(branches) => {
-                let branch = branches[self.input.index(branches.len())?];
+                let index = self.input.index(branches.len())?;
+                let branch = branches[index];
                 if let Some(name) = schema[branch].record_name()
                     && branches
                         .iter()
@@ -70,7 +71,15 @@ impl Decoder<'_, '_> {
                 {
                     self.out.types.insert(name);
                 }
+                let start = self.out.len();
                 self.value(branch, depth + 1)?;
+                match schema.unnamed(id, index, self.out.since(start)) {
+                    Unnamed::Clear => {}
+                    Unnamed::TwoRecords if !self.out.names_records => self.out.lacks_name = true,
+                    Unnamed::TwoRecords | Unnamed::Mistaken => {
+                        self.out.name_branch(start, schema[branch].full_name());
+                    }
+                }
             }
             Type::Array(of) => {
                 self.out.raw('[');

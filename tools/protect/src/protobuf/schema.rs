@@ -146,17 +146,11 @@ fn has_scalar_key(entry: &Message) -> bool {
     entry.field(KEY).is_some_and(|key| matches!(key.declared.into(), Type::Text | Type::Number(_)))
 }
 
-/// For `map<K, V> unit_prices`, protoc declares `repeated UnitPricesEntry unit_prices` and that message beside it.
 fn like_entries(types: &Types, outer: &Message) -> impl Iterator<Item = Id> {
     let lists = outer.fields.iter().filter(|it| it.is_repeated() && !it.is_declared_message);
     lists.filter_map(|field| {
         let Declared::Message(id) = field.declared else { return None };
         let inner = types.message(id);
-        let name = format!("{}.{}Entry", outer.full_name, field.name.replace('_', ""));
-        let fields = inner.fields.iter().map(|it| (it.number, &*it.name, it.is_repeated()));
-        let is_like = inner.full_name.eq_ignore_ascii_case(&name)
-            && fields.eq([(KEY, "key", false), (VALUE, "value", false)])
-            && has_scalar_key(inner);
-        is_like.then_some(id)
+        (inner.is_like_entry && has_scalar_key(inner)).then_some(id)
     })
 }

@@ -76,3 +76,40 @@ fn random_values_of_each_logical_type_are_encoded_to_the_same_text() {
         }
     }
 }
+
+#[test]
+fn a_branch_is_named_only_if_another_would_be_encoded() {
+    let cases: &[(&str, &[u8], &str)] = &[
+        (r#"["null","long"]"#, b"\x02\x02", "1"),
+        (r#"["null","long"]"#, b"\0", r#"{"@null":null}"#),
+        (r#"["int","long"]"#, b"\0\x02", "1"),
+        (r#"["int","long"]"#, b"\x02\x02", r#"{"@long":1}"#),
+        (r#"["float","double"]"#, b"\x02\x9a\x99\x99\x99\x99\x99\xb9\x3f", r#"{"@double":0.1}"#),
+        (r#"["string","bytes"]"#, b"\x02\x02\xff", r#"{"@bytes":"/w=="}"#),
+        (
+            r#"["string",{"type":"enum","name":"a.E","symbols":["X"]}]"#,
+            b"\x02\0",
+            r#"{"@a.E":"X"}"#,
+        ),
+        (
+            r#"["string",{"type":"map","values":"string"}]"#,
+            b"\x02\x02\x0cstring\0\0",
+            r#"{"@map":{"string":""}}"#,
+        ),
+        (
+            r#"["null",{"type":"map","values":["null","int"]}]"#,
+            b"\x02\x02\x0a@null\0\0",
+            r#"{"@map":{"@null":null}}"#,
+        ),
+        (
+            r#"{"type":"array","items":["null","int","long"]}"#,
+            b"\x06\0\x02\x02\x04\x02\0",
+            r#"[null,1,{"@long":1}]"#,
+        ),
+    ];
+    for (text, bytes, json) in cases {
+        assert_eq!(decoded(&[text], bytes), *json);
+        let schema = Schema::compile(Format::Avro, text, &[]).unwrap();
+        assert_eq!(schema.encode(json, None).as_deref(), Ok(*bytes), "{json}");
+    }
+}

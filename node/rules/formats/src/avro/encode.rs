@@ -1,7 +1,10 @@
-//! Writes JSON in the binary encoding: the form that `flowstone consume --decode` prints, and the defaults of a schema.
+//! Writes JSON in the binary encoding: the form that `flowstone consume --decode` prints, Avro's own JSON encoding, and the
+//! defaults of a schema.
 //!
-//! That form does not name the branch of a union, so the branch that fits best is chosen. If two records fit equally, the
-//! value is refused. Avro's own form, `{"shop.Order": {...}}`, names a branch. Bytes are base64 in both forms.
+//! The form of `--decode` has bytes in base64, and names a union's branch only where needed, as `{"@long": 1}`. Otherwise the
+//! branch that fits best is chosen. It also takes Avro's way to name a branch, `{"long": 1}`.
+//!
+//! Invariant: a value with such a name is refused if Avro's JSON encoding gives it another meaning.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,8 +13,8 @@ use super::validate::{ITEMS, field_path};
 use super::{ByName, DECIMAL_BYTES_MAX, Field, Logical, Node, Schema, Type, TypeId};
 use crate::json_tree::Json;
 use crate::limits::{DEPTH_MAX, STEPS_PER_BYTE_MAX, VALUE_STEPS_MIN};
-use crate::varint::put_signed;
-use crate::{NotEncoded, Payload};
+use crate::varint::{put_signed, signed};
+use crate::{Effort, NotEncoded, Payload};
 
 /// The steps that any JSON may take. Unions try their branches, and defaults of nested records multiply.
 const STEPS_ALWAYS: usize = 2_000_000;
@@ -21,9 +24,43 @@ const BYTES_PER_STEP: usize = 64;
 const ENCODED_BYTES_MAX: usize = 64 << 20;
 /// The most nested calls: each level of a value may be within a union.
 const CALLS_MAX: usize = 2 * DEPTH_MAX + 2;
+/// The most branches that a message lists.
+const BRANCHES_MAX: usize = 10;
+
+/// What the encoder makes of the JSON of a union's value, if the JSON does not name its branch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unnamed {
+    /// It needs no name.
+    Clear,
+    /// The encoder would choose another branch, or none.
+    Mistaken,
+    /// It fits two records, of which the caller may name one beside the JSON.
+    TwoRecords,
+}
 
 impl Schema {
     pub(crate) fn encode(&self, json: &str, name: Option<&str>) -> Result<Vec<u8>, NotEncoded> {
+        self.encode_as(Dialect::Decoded, json, name).map_err(|why| {
+            match self.encode_avro_json(json) {
+                Ok(_) => {
+                    NotEncoded(format!("{why}. If it is in Avro's JSON encoding, add --avro-json"))
+                }
+                Err(_) => why,
+            }
+        })
+    }
+
+    /// Encodes a value in the JSON encoding of Avro's specification, which Java's tools print.
+    pub fn encode_avro_json(&self, json: &str) -> Result<Vec<u8>, NotEncoded> {
+        self.encode_as(Dialect::Specified, json, None)
+    }
+
+    fn encode_as(
+        &self,
+        dialect: Dialect,
+        json: &str,
+        name: Option<&str>,
+    ) -> Result<Vec<u8>, NotEncoded> {
         let value = Json::parse(json);
         let value = value.map_err(|why| NotEncoded(format!("the value is not JSON: {why}")))?;
         let is_record = |node: &Node, name| node.record_name().is_some() && is_called(node, name);
@@ -32,22 +69,70 @@ impl Schema {
         }
         let mut bytes = Vec::new();
         let steps = STEPS_ALWAYS + STEPS_PER_BYTE_MAX * json.len();
-        let mut encoder = Encoder { name, ..Encoder::new(self, steps, &mut bytes) };
+        let mut encoder = Encoder { name, dialect, ..Encoder::new(self, steps, &mut bytes) };
         encoder.value(self.root, &value, 0).map_err(|refusal| refusal.explain(self))?;
+        if encoder.doubts.has_avro_name && encoder.doubts.has_bytes {
+            return Err(Refusal::from(Cause::AmbiguousBytes).explain(self));
+        }
         if self.is_bare_bytes() {
             let length_bytes = bytes.iter().take_while(|byte| **byte >= 0x80).count() + 1;
             bytes.drain(..length_bytes);
         }
         // Defaults may have taken the value past a limit.
-        let checked = self.validate(Payload { indexes: &[], bytes: &bytes });
-        checked.map_err(|why| NotEncoded(why.to_string()))?;
+        let checked = self.validate(Payload { indexes: &[], bytes: &bytes }, Effort::UNLIMITED);
+        checked.expect("this effort is enough").map_err(|why| NotEncoded(why.to_string()))?;
         Ok(bytes)
+    }
+
+    /// Whether `json`, which `--decode` prints for the branch with this index, is encoded as that branch again.
+    pub fn unnamed(&self, union: TypeId, index: usize, json: &[u8]) -> Unnamed {
+        let Type::Union(branches) = &self[union].kind else { return Unnamed::Clear };
+        let is_null = |id: TypeId| matches!(self[id].kind, Type::Null);
+        let first_name =
+            json.strip_prefix(b"{\"").and_then(|it| it.split(|byte| *byte == b'"').next());
+        let looks_named = first_name.and_then(|it| str::from_utf8(it).ok()).is_some_and(|name| {
+            branches.iter().any(|id| is_called(&self[*id], name.trim_start_matches('@')))
+        });
+        let has_rival = branches.iter().filter(|id| !is_null(**id)).count() > 1;
+        if is_null(branches[index]) || !(has_rival || looks_named) {
+            return Unnamed::Clear;
+        }
+        let Some(value) = str::from_utf8(json).ok().and_then(|it| Json::parse(it).ok()) else {
+            return Unnamed::Clear;
+        };
+        let mut bytes = Vec::new();
+        let steps = STEPS_ALWAYS + STEPS_PER_BYTE_MAX * json.len();
+        let encoded = Encoder::new(self, steps, &mut bytes).value(union, &value, 0);
+        let is_record = |id: TypeId| self[id].record_name().is_some();
+        match encoded.map_err(|it| it.cause) {
+            Ok(_) if self.named_branch(branches, &value, "@").is_some() => Unnamed::Mistaken,
+            Ok(_) if signed(&mut &bytes[..]) == Some(index as i64) => Unnamed::Clear,
+            Err(Cause::Ambiguous(first, second)) if is_record(first) && is_record(second) => {
+                Unnamed::TwoRecords
+            }
+            Ok(_) | Err(_) => Unnamed::Mistaken,
+        }
+    }
+
+    /// The index of the branch that the only member of an object names after `prefix`, and the member's value.
+    fn named_branch<'j>(
+        &self,
+        branches: &[TypeId],
+        json: &'j Json,
+        prefix: &str,
+    ) -> Option<(usize, &'j Json)> {
+        let Json::Object(members) = json else { return None };
+        let [(name, inner)] = &members[..] else { return None };
+        let name = name.strip_prefix(prefix)?;
+        let index = branches.iter().position(|id| self[*id].full_name() == name)?;
+        Some((index, inner))
     }
 
     /// Appends a value in the form of a default. If it is not of this type, nothing is appended and the result is false.
     pub fn put_default(&self, id: TypeId, value: &Json, out: &mut Vec<u8>) -> bool {
         let start = out.len();
-        let mut encoder = Encoder { is_default: true, ..Encoder::new(self, VALUE_STEPS_MIN, out) };
+        let mut encoder =
+            Encoder { dialect: Dialect::Default, ..Encoder::new(self, VALUE_STEPS_MIN, out) };
         let fits = encoder.value(id, value, 0).is_ok();
         if !fits {
             out.truncate(start);
@@ -88,10 +173,15 @@ struct Refusal<'a> {
 
 enum Cause<'a> {
     Expected(TypeId),
+    ExpectedCharacters,
     UnknownField(&'a str, TypeId),
     MissingField(&'a str),
     InvalidDefault(&'a str),
     Ambiguous(TypeId, TypeId),
+    /// The only member of an object is the name of the first type, or belongs to a value of the second.
+    AmbiguousName(TypeId, TypeId),
+    AmbiguousBytes,
+    Unnamed(TypeId),
     Limit,
 }
 
@@ -109,7 +199,7 @@ impl<'a> Refusal<'a> {
 
     /// Whether no other branch of a union may be taken instead.
     const fn is_final(&self) -> bool {
-        matches!(self.cause, Cause::Ambiguous(..) | Cause::Limit)
+        matches!(self.cause, Cause::Ambiguous(..) | Cause::AmbiguousName(..) | Cause::Limit)
     }
 
     /// Of the branches that fail, the one that got furthest explains most.
@@ -120,17 +210,27 @@ impl<'a> Refusal<'a> {
     fn explain(&self, schema: &Schema) -> NotEncoded {
         let cause = match self.cause {
             Cause::Expected(id) => format!("expected {}", expectation(schema, id)),
+            Cause::ExpectedCharacters => "expected a string with one character from U+0000 to U+00FF for each byte".to_owned(),
             Cause::UnknownField(name, id) => format!("{} has no field {name}", schema[id].title()),
             Cause::MissingField(name) => format!("the field {name} is missing, and has no default"),
             Cause::InvalidDefault(name) => {
                 format!("the field {name} is missing, and its default does not fit its type")
             }
-            Cause::Ambiguous(first, second) => {
+            Cause::Ambiguous(first, second) | Cause::AmbiguousName(first, second) => {
                 let first = schema[first].full_name();
                 let second = schema[second].full_name();
                 format!(
-                    "the value fits both {first} and {second}. Write it as {{\"{first}\": ...}}"
+                    "the value fits both {first} and {second}. Write it as {{\"@{first}\": ...}}"
                 )
+            }
+            Cause::AmbiguousBytes => {
+                "the value names a branch as in Avro's JSON encoding, which writes bytes and decimals differently. \
+                 For base64 and decimal digits, name each branch as {\"@NAME\": ...}".to_owned()
+            }
+            Cause::Unnamed(id) => {
+                let Type::Union(branches) = &schema[id].kind else { unreachable!("only a union has branches") };
+                let names: Vec<_> = branches.iter().take(BRANCHES_MAX).map(|id| schema[*id].full_name()).collect();
+                format!("expected an object whose only member names a branch: {}", names.join(", "))
             }
             Cause::Limit => "the value is too large, too deep or too complex to encode".to_owned(),
         };
@@ -142,8 +242,6 @@ impl<'a> Refusal<'a> {
 }
 
 fn expectation(schema: &Schema, id: TypeId) -> String {
-    /// The most branches that a message lists.
-    const BRANCHES_MAX: usize = 10;
     let node = &schema[id];
     let title = node.title();
     match (&node.kind, node.logical) {
@@ -175,12 +273,39 @@ fn expectation(schema: &Schema, id: TypeId) -> String {
     }
 }
 
+/// A form of JSON.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dialect {
+    /// That of `--decode`.
+    Decoded,
+    /// Avro's JSON encoding. It has bytes as the characters U+0000 to U+00FF, has no logical types, and names each branch but null.
+    Specified,
+    /// The same for a default, which takes the first branch that fits.
+    Default,
+}
+
+/// What the encoded part of a value has. With both, the value may be in Avro's JSON encoding, and mean other bytes.
+#[derive(Clone, Copy, Default)]
+struct Doubts {
+    has_avro_name: bool,
+    has_bytes: bool,
+}
+
+/// A branch of a union that the value fits.
+struct Choice {
+    /// The lowest is best: whether the branch is not the preferred record, and its fit.
+    rank: (bool, Fit),
+    branch: TypeId,
+    bytes: Vec<u8>,
+    doubts: Doubts,
+}
+
 struct Encoder<'a, 'o> {
     schema: &'a Schema,
     /// The record that a union prefers.
     name: Option<&'a str>,
-    /// A default has bytes as the characters U+0000 to U+00FF, has no logical types, and takes the first branch that fits.
-    is_default: bool,
+    dialect: Dialect,
+    doubts: Doubts,
     steps: usize,
     out: &'o mut Vec<u8>,
 }
@@ -188,8 +313,19 @@ struct Encoder<'a, 'o> {
 type Encoded<'a> = Result<Fit, Refusal<'a>>;
 
 impl<'a, 'o> Encoder<'a, 'o> {
-    const fn new(schema: &'a Schema, steps: usize, out: &'o mut Vec<u8>) -> Self {
-        Self { schema, name: None, is_default: false, steps, out }
+    fn new(schema: &'a Schema, steps: usize, out: &'o mut Vec<u8>) -> Self {
+        Self {
+            schema,
+            name: None,
+            dialect: Dialect::Decoded,
+            doubts: Doubts::default(),
+            steps,
+            out,
+        }
+    }
+
+    fn is_default(&self) -> bool {
+        self.dialect == Dialect::Default
     }
 
     fn spend(&mut self, steps: usize) -> Result<(), Cause<'a>> {
@@ -215,10 +351,13 @@ impl<'a, 'o> Encoder<'a, 'o> {
             (Type::Map(of), Json::Object(members)) => {
                 self.spend(members.len())?;
                 let mut entries: Vec<_> = members.iter().map(|it| (Some(&*it.0), &it.1)).collect();
-                if self.is_default {
+                if self.is_default() {
                     entries.sort_by_key(|(key, _)| *key);
                 }
                 self.blocks(*of, entries.into_iter(), calls + 1)
+            }
+            (Type::Bytes | Type::Fixed(_), _) if self.dialect == Dialect::Specified => {
+                self.scalar(node, json).ok_or_else(|| Cause::ExpectedCharacters.into())
             }
             _ => self.scalar(node, json).ok_or_else(|| Cause::Expected(id).into()),
         }
@@ -231,7 +370,7 @@ impl<'a, 'o> Encoder<'a, 'o> {
         items: impl ExactSizeIterator<Item = (Option<&'a str>, &'a Json)>,
         calls: usize,
     ) -> Encoded<'a> {
-        let count = if self.is_default { 1 } else { items.len() };
+        let count = if self.is_default() { 1 } else { items.len() };
         let mut fit = Fit::Exact;
         for (at, (key, item)) in items.enumerate() {
             if at % count == 0 {
@@ -257,7 +396,7 @@ impl<'a, 'o> Encoder<'a, 'o> {
     ) -> Encoded<'a> {
         for (name, _) in members {
             self.spend(1)?;
-            if !self.is_default && fields.position(name).is_none() {
+            if !self.is_default() && fields.position(name).is_none() {
                 return Err(Cause::UnknownField(name, id).into());
             }
         }
@@ -274,9 +413,9 @@ impl<'a, 'o> Encoder<'a, 'o> {
                 fit = fit
                     .max(self.value(field.of, value, calls).map_err(|it| it.within(&field.name))?);
             } else if let Some(default) = &field.default {
-                let outer = std::mem::replace(&mut self.is_default, true);
+                let outer = std::mem::replace(&mut self.dialect, Dialect::Default);
                 let written = self.value(field.of, default, calls);
-                self.is_default = outer;
+                self.dialect = outer;
                 written.map_err(|it| {
                     if it.is_final() { it.cause } else { Cause::InvalidDefault(&field.name) }
                 })?;
@@ -293,19 +432,44 @@ impl<'a, 'o> Encoder<'a, 'o> {
         json: &'a Json,
         calls: usize,
     ) -> Encoded<'a> {
+        let named = match self.dialect {
+            Dialect::Decoded => self.schema.named_branch(branches, json, "@"),
+            Dialect::Specified if *json == Json::Null => None,
+            Dialect::Specified => {
+                Some(self.schema.named_branch(branches, json, "").ok_or(Cause::Unnamed(id))?)
+            }
+            Dialect::Default => None,
+        };
+        let Some((index, inner)) = named else {
+            return self.best_branch(id, branches, json, calls);
+        };
+        put_signed(self.out, index as i64);
+        self.value(branches[index], inner, calls)
+    }
+
+    fn best_branch(
+        &mut self,
+        id: TypeId,
+        branches: &[TypeId],
+        json: &'a Json,
+        calls: usize,
+    ) -> Encoded<'a> {
         let schema = self.schema;
         let start = self.out.len();
+        let doubts = self.doubts;
         let is_preferred = |id: TypeId, name: Option<&str>| {
             schema[id].record_name().is_some() && name.is_some_and(|it| is_called(&schema[id], it))
         };
         // At the top, the name leaves no other choice.
         let is_forced = calls == 1 && branches.iter().any(|it| is_preferred(*it, self.name));
         let wrapped = match json {
-            Json::Object(members) if members.len() == 1 && !self.is_default => members.first(),
+            Json::Object(members) if members.len() == 1 && !self.is_default() => members.first(),
             _ => None,
         };
-        let mut best = None::<((bool, Fit), TypeId, Vec<u8>)>;
+        let mut best = None::<Choice>;
         let mut rival = None;
+        // The first branch that fits with the member as its name, and the first that fits without.
+        let mut readings = [None; 2];
         let mut refusal = Refusal::from(Cause::Expected(id));
         for (index, &branch) in branches.iter().enumerate() {
             let is_preferred = is_preferred(branch, self.name);
@@ -313,47 +477,56 @@ impl<'a, 'o> Encoder<'a, 'o> {
                 continue;
             }
             let inner = wrapped.filter(|(name, _)| is_called(&schema[branch], name));
-            let inner = inner.map(|(_, inner)| (inner, Fit::Loose));
-            for (json, least) in inner.into_iter().chain([(json, Fit::Exact)]) {
+            let inner = inner.map(|(_, inner)| (inner, true));
+            for (json, is_named) in inner.into_iter().chain([(json, false)]) {
                 self.out.truncate(start);
+                self.doubts = Doubts { has_avro_name: doubts.has_avro_name || is_named, ..doubts };
                 put_signed(self.out, index as i64);
                 let rank = match self.value(branch, json, calls) {
-                    Ok(fit) if self.is_default => return Ok(fit),
-                    Ok(fit) => (!is_preferred, fit.max(least)),
+                    Ok(fit) if self.is_default() => return Ok(fit),
+                    Ok(fit) => (!is_preferred, if is_named { fit.max(Fit::Loose) } else { fit }),
                     Err(it) if it.is_final() => return Err(it),
                     Err(it) => {
-                        let is_named = least == Fit::Loose;
                         if is_named || it.progress() > refusal.progress() {
                             refusal = it;
                         }
                         continue;
                     }
                 };
+                readings[usize::from(!is_named)].get_or_insert(branch);
                 match &best {
-                    Some((other, ..)) if *other < rank => {}
-                    Some((other, first, _)) if *other == rank => {
-                        // Other types that `--decode` prints alike are the same value to the user.
+                    Some(other) if other.rank < rank => {}
+                    Some(other) if other.rank == rank => {
+                        // Of other types that fit alike, the first is meant. `--decode` names the others.
                         let are_records =
-                            [*first, branch].map(|it| schema[it].record_name().is_some());
+                            [other.branch, branch].map(|it| schema[it].record_name().is_some());
                         if are_records == [true; 2] || wrapped.is_some() && rank.1 != Fit::Exact {
                             rival = rival.or(Some(branch));
                         }
                     }
-                    _ => (best, rival) = (Some((rank, branch, self.out.split_off(start))), None),
+                    _ => {
+                        let bytes = self.out.split_off(start);
+                        best = Some(Choice { rank, branch, bytes, doubts: self.doubts });
+                        rival = None;
+                    }
                 }
             }
         }
-        let ((_, fit), branch, bytes) = best.ok_or(refusal)?;
+        let best = best.ok_or(refusal)?;
         if let Some(rival) = rival {
-            return Err(Cause::Ambiguous(branch, rival).into());
+            return Err(Cause::Ambiguous(best.branch, rival).into());
+        }
+        if let [Some(named), Some(unnamed)] = readings {
+            return Err(Cause::AmbiguousName(named, unnamed).into());
         }
         self.out.truncate(start);
-        self.out.extend(bytes);
-        Ok(fit)
+        self.out.extend(best.bytes);
+        self.doubts = best.doubts;
+        Ok(best.rank.1)
     }
 
     fn scalar(&mut self, node: &Node, json: &Json) -> Option<Fit> {
-        let logical = node.logical.filter(|_| !self.is_default);
+        let logical = node.logical.filter(|_| self.dialect == Dialect::Decoded);
         let mut fit = Fit::Exact;
         match (&node.kind, json) {
             (Type::Null, Json::Null) => {}
@@ -413,7 +586,7 @@ impl<'a, 'o> Encoder<'a, 'o> {
             _ => return None,
         };
         let number: T = text.parse().ok()?;
-        if self.is_default {
+        if self.is_default() {
             return Some((number, Fit::Exact));
         }
         let wide = number.into();
@@ -431,7 +604,7 @@ impl<'a, 'o> Encoder<'a, 'o> {
     }
 
     fn bytes(
-        &self,
+        &mut self,
         logical: Option<Logical>,
         json: &Json,
         size: Option<usize>,
@@ -443,16 +616,24 @@ impl<'a, 'o> Encoder<'a, 'o> {
             }
             _ => json.as_str()?,
         };
-        let bytes = if self.is_default {
-            text.chars().map(|it| u8::try_from(it).ok()).collect()
-        } else {
-            logical.and_then(|it| it.bytes_of(text, size)).or_else(|| {
+        let characters: Option<Vec<u8>> = text.chars().map(|it| u8::try_from(it).ok()).collect();
+        if self.dialect != Dialect::Decoded {
+            return Some((characters?, Fit::Exact));
+        }
+        let is_avro_too =
+            characters.is_some_and(|it| size.map_or(!it.is_empty(), |size| size == it.len()));
+        self.doubts.has_bytes |= is_avro_too;
+        // No number is written as "09". In Avro's JSON encoding, that is 12345.
+        let is_padded = text.len() > 1 && text.starts_with('0') && !text.contains(['.', 'E', 'e']);
+        let bytes = logical
+            .filter(|_| !(is_number && is_padded))
+            .and_then(|it| it.bytes_of(text, size))
+            .or_else(|| {
                 // Only a very long decimal is shown in base64. A number that does not fit may be valid base64 too.
                 let is_digits = text.chars().all(|it| matches!(it, '0'..='9' | 'e' | 'E' | '+'));
                 let bytes = STANDARD.decode(text).ok();
                 bytes.filter(|it| !is_number || it.len() > DECIMAL_BYTES_MAX && !is_digits)
-            })
-        };
+            });
         Some((bytes?, Fit::Exact))
     }
 }

@@ -1,29 +1,35 @@
 //! Checks a whole value in the binary encoding. A valid value needs no allocation.
 
 use super::{Field, Schema, Type, TypeId};
-use crate::limits::{DEPTH_MAX, steps_for};
+use crate::limits::{DEPTH_MAX, validation_steps};
 use crate::varint::unzigzag;
-use crate::{InvalidValue, Payload};
+use crate::{Effort, InvalidValue, Payload};
 
 impl Schema {
-    pub(crate) fn validate(&self, payload: Payload<'_>) -> Result<(), InvalidValue> {
+    pub(crate) fn validate(
+        &self,
+        payload: Payload<'_>,
+        effort: Effort,
+    ) -> Option<Result<(), InvalidValue>> {
         // Serializers differ in whether a top-level decimal has a length, so any bytes pass for one too.
         if matches!(self[self.root].kind, Type::Bytes) {
-            return Ok(());
+            return Some(Ok(()));
         }
-        let mut walk = Walk::new(self, payload.bytes);
+        let steps_max = validation_steps(payload.bytes.len(), 0);
+        let mut walk = Walk::new(self, payload.bytes, steps_max.min(effort.steps));
         let fault = match walk.value(self.root, 0) {
-            Ok(()) if walk.rest.is_empty() => return Ok(()),
+            Ok(()) if walk.rest.is_empty() => return Some(Ok(())),
             Ok(()) => Fault::TrailingBytes,
+            Err(Fault::Steps) if effort.steps < steps_max => return None,
             Err(fault) => fault,
         };
-        Err(InvalidValue { field: field_path(&walk.path), cause: fault.to_string() })
+        Some(Err(InvalidValue { field: field_path(&walk.path), cause: fault.to_string() }))
     }
 
     /// A serializer names the subject after the record that it writes, also if the schema is a union of records.
     pub(crate) fn record_name(&self, payload: Payload<'_>) -> Option<&str> {
         let id = match &self[self.root].kind {
-            Type::Union(branches) => Walk::new(self, payload.bytes).branch(branches).ok()?,
+            Type::Union(branches) => Walk::new(self, payload.bytes, 0).branch(branches).ok()?,
             _ => self.root,
         };
         self[id].record_name()
@@ -81,9 +87,8 @@ struct Walk<'a, 'b> {
 }
 
 impl<'a, 'b> Walk<'a, 'b> {
-    const fn new(schema: &'a Schema, rest: &'b [u8]) -> Self {
-        let steps = steps_for(rest.len()) as u64;
-        Self { schema, rest, steps, path: Vec::new() }
+    const fn new(schema: &'a Schema, rest: &'b [u8], steps: usize) -> Self {
+        Self { schema, rest, steps: steps as u64, path: Vec::new() }
     }
 
     /// Inlined into the loops of records and blocks, so that a scalar costs no call.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Schema;
+use super::constants::Constants;
 use super::number::Decimal;
 use super::pattern::{Pattern, Patterns};
 use super::properties::Properties;
@@ -143,12 +144,26 @@ pub(super) fn compile(
     if !is_dynamic {
         shorten_references(&mut nodes);
     }
+    let compares_containers =
+        nodes.iter().flatten().flat_map(|it| &it.checks).any(Check::compares_containers);
+    let constants = Constants::of(&tape, &nodes);
     let memory_bytes = compiler.memory_bytes
+        + constants.memory_bytes
         + compiler.patterns.memory_bytes()
         + tape.memory_bytes()
         + size_of_val(&*nodes);
     let flaw = compiler.flaw;
-    Ok(Schema { tape, nodes, is_dynamic, flaw, memory_bytes })
+    Ok(Schema { tape, nodes, is_dynamic, compares_containers, constants, flaw, memory_bytes })
+}
+
+impl Check {
+    fn compares_containers(&self) -> bool {
+        let is_container = |key: &[u8]| key[0] == Kind::Array as u8 || key[0] == Kind::Object as u8;
+        match self {
+            Self::Values(_, keys) => keys.iter().any(|key| is_container(key)),
+            other => matches!(other, Self::Unique),
+        }
+    }
 }
 
 /// Lets each `$ref` skip the subschemas that are only a `$ref`, so that a long chain takes no stack.

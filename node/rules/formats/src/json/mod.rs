@@ -5,6 +5,7 @@
 
 mod compare;
 mod compile;
+mod constants;
 mod number;
 mod pattern;
 mod properties;
@@ -14,16 +15,23 @@ pub(crate) mod tape;
 mod validate;
 
 use compile::Node;
+use constants::Constants;
 use resolve::Draft;
 pub use subschema::Subschema;
 use tape::{Id, Tape};
 pub use validate::{Refusal, Violation};
 
 use crate::json_tree::Json;
-use crate::limits::steps_for;
+use crate::limits::validation_steps;
 use crate::{
-    Form, Incompatibility, InvalidSchema, InvalidValue, NotEncoded, Payload, Reference, TooComplex,
+    Effort, Form, Incompatibility, InvalidSchema, InvalidValue, NotEncoded, Payload, Reference,
+    TooComplex,
 };
+
+/// The memory of each value and name in a tape: 36 bytes, in lists that grow by doubling.
+const TOKEN_BYTES: usize = 64;
+/// The same in addition for a comparison of whole arrays or objects.
+const COMPARED_TOKEN_BYTES: usize = 48;
 
 /// A compiled schema.
 #[derive(Debug)]
@@ -34,6 +42,9 @@ pub struct Schema {
     nodes: Vec<Option<Box<Node>>>,
     /// Whether the target of a reference depends on the way to it.
     is_dynamic: bool,
+    /// Whether a check compares whole arrays or objects.
+    compares_containers: bool,
+    constants: Constants,
     /// The first keyword that cannot be read.
     flaw: Option<String>,
     memory_bytes: usize,
@@ -82,8 +93,31 @@ impl Schema {
         compare::incompatibilities(writer.root(), self.root())
     }
 
-    pub(crate) fn validate(&self, payload: Payload<'_>) -> Result<(), InvalidValue> {
-        Ok(self.root().check(payload.bytes, steps_for(payload.bytes.len()))?)
+    pub(crate) fn validate(
+        &self,
+        payload: Payload<'_>,
+        effort: Effort,
+    ) -> Option<Result<(), InvalidValue>> {
+        let memory_bytes = self.memory_left(payload.bytes, effort.memory_bytes)?;
+        let steps_max = validation_steps(payload.bytes.len(), self.nodes.len());
+        let left = Effort { steps: steps_max.min(effort.steps), memory_bytes };
+        match self.root().check_within(payload.bytes, left) {
+            Err(Refusal::TooComplex) if effort.steps < steps_max => None,
+            checked => Some(checked.map_err(InvalidValue::from)),
+        }
+    }
+
+    /// What is left of `memory_bytes` while this text is checked. The tokens of a short text are not worth counting.
+    fn memory_left(&self, json: &[u8], memory_bytes: usize) -> Option<usize> {
+        let (of_token, copies) = if self.compares_containers {
+            (TOKEN_BYTES + COMPARED_TOKEN_BYTES, 3)
+        } else {
+            (TOKEN_BYTES, 1)
+        };
+        let left =
+            |tokens: usize| memory_bytes.checked_sub(of_token * tokens + copies * json.len());
+        let is_ample = |left: &usize| *left >= memory_bytes / 2;
+        left(json.len()).filter(is_ample).or_else(|| left(tape::tokens_max(json)))
     }
 
     pub(crate) fn record_name(&self, _: Payload<'_>) -> Option<&str> {
@@ -94,7 +128,8 @@ impl Schema {
         let json =
             Json::parse(json).map_err(|why| NotEncoded(format!("the value is not JSON: {why}")))?;
         let bytes = json.to_string().into_bytes();
-        let checked = self.validate(Payload { indexes: &[], bytes: &bytes });
+        let checked = self.validate(Payload { indexes: &[], bytes: &bytes }, Effort::UNLIMITED);
+        let checked = checked.expect("this effort is enough");
         checked.map(|()| bytes).map_err(|why| NotEncoded(why.to_string()))
     }
 

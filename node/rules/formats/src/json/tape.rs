@@ -267,6 +267,24 @@ impl<'a> Value<'a> {
     }
 }
 
+/// The most values and names that a tape of this text gets. Each but the first follows a comma, a colon or a bracket.
+pub(super) fn tokens_max(text: &[u8]) -> usize {
+    let mut count = 1;
+    let mut at = 0;
+    while let Some(byte) = text.get(at) {
+        at += 1;
+        count += usize::from(matches!(byte, b',' | b':' | b'[' | b'{'));
+        if *byte == b'"' {
+            at = plain_text_end(text, at);
+            while text.get(at) == Some(&b'\\') {
+                at = plain_text_end(text, text.len().min(at + 2));
+            }
+            at += 1;
+        }
+    }
+    count
+}
+
 /// Searches members that are sorted by the hash of their name, and then by the name.
 #[inline]
 pub(super) fn find_member<'a, 'n, T>(

@@ -6,13 +6,14 @@
 use std::cmp::Ordering;
 
 use super::compile::{Check, INTEGER, Members, Node, TYPES};
+use super::constants::Listed;
 use super::number::Decimal;
 use super::pattern::{OutOfSteps, Pattern};
 use super::resolve::Draft;
 use super::tape::{Id, Kind, Tape, Value};
 use super::{Schema, Subschema};
-use crate::InvalidValue;
 use crate::limits::DEPTH_MAX;
+use crate::{Effort, InvalidValue};
 
 /// The most subschemas within each other. One level of a value often takes a property, a `oneOf`, a `$ref` and an `allOf`.
 const NESTING_MAX: usize = 5 * DEPTH_MAX;
@@ -115,10 +116,16 @@ type Checked<'a, T = ()> = Result<T, Refusal<'a>>;
 impl<'a> Subschema<'a> {
     /// Checks the text of a value, in at most so many steps.
     pub fn check(self, json: &[u8], steps: usize) -> Result<(), Refusal<'a>> {
+        self.check_within(json, Effort { steps, ..Effort::UNLIMITED })
+    }
+
+    /// The memory of the effort is for the searches of patterns.
+    pub(super) fn check_within(self, json: &[u8], effort: Effort) -> Result<(), Refusal<'a>> {
         let tape = Tape::parse(json).map_err(|why| Refusal::Malformed(why.to_string()))?;
         let mut validator = Validator {
             schema: self.schema,
-            steps,
+            steps: effort.steps,
+            pattern_bytes_max: effort.memory_bytes,
             nesting: 0,
             scope: Vec::new(),
             key: Vec::new(),
@@ -131,6 +138,7 @@ impl<'a> Subschema<'a> {
 struct Validator<'a> {
     schema: &'a Schema,
     steps: usize,
+    pattern_bytes_max: usize,
     nesting: usize,
     /// The resources that have been entered, for `$dynamicRef`.
     scope: Vec<u32>,
@@ -217,9 +225,7 @@ impl<'a> Validator<'a> {
                 if fits { Ok(()) } else { Err(Refusal::Violation(violation())) }
             }
             (Check::Values(keyword, keys), _) => {
-                self.key.clear();
-                let steps = value.write_key(&mut self.key);
-                self.pay(steps - 1)?;
+                self.write_key(value)?;
                 holds(keys.binary_search_by(|it| (**it).cmp(&self.key)).is_ok(), keyword)
             }
             (Check::Bound { keyword, limit, side, is_exclusive }, Kind::Number) => {
@@ -245,6 +251,16 @@ impl<'a> Validator<'a> {
         }
     }
 
+    /// The key stays empty for an array or an object that equals no constant of the schema.
+    fn write_key(&mut self, value: Value<'_>) -> Checked<'a> {
+        self.key.clear();
+        if self.schema.compares_containers || !matches!(value.kind(), Kind::Array | Kind::Object) {
+            let steps = value.write_key(&mut self.key);
+            self.pay(steps - 1)?;
+        }
+        Ok(())
+    }
+
     fn number(&mut self, value: Value<'_>) -> Checked<'a, Decimal> {
         self.pay(1 + value.text().len() / 8)?;
         Ok(value.as_number().unwrap_or_default())
@@ -254,7 +270,7 @@ impl<'a> Validator<'a> {
         if self.schema.root().draft() == Draft::Mixed {
             return Ok(pattern.is_found_soon(text.text()));
         }
-        Ok(pattern.is_found(text.text(), &mut self.steps)?)
+        Ok(pattern.is_found_within(text.text(), &mut self.steps, self.pattern_bytes_max)?)
     }
 
     fn is_unique(&mut self, array: Value<'_>) -> Checked<'a, bool> {
@@ -404,7 +420,6 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
-    /// If no branch fits, the one that has got furthest names the field.
     fn some_of(
         &mut self,
         keyword: &'static str,
@@ -412,10 +427,39 @@ impl<'a> Validator<'a> {
         value: Value<'_>,
         seen: &mut [bool],
     ) -> Checked<'a> {
+        let schema = self.schema;
+        let Some(listed) = schema.constants.of_union(all) else {
+            return self.branches(
+                keyword,
+                schema.tape.at(all).elements().map(|it| it.id),
+                value,
+                seen,
+            );
+        };
+        let listing = self.listing(listed, value)?;
+        self.branches(keyword, listing.iter().map(|it| it.1), value, seen)
+    }
+
+    /// The entries of this value.
+    fn listing(&mut self, listed: &'a [Listed], value: Value<'_>) -> Checked<'a, &'a [Listed]> {
+        self.pay(1)?;
+        self.write_key(value)?;
+        let rest = &listed[listed.partition_point(|it| *it.0 < *self.key)..];
+        Ok(&rest[..rest.partition_point(|it| *it.0 == *self.key)])
+    }
+
+    /// If no branch fits, the one that has got furthest names the field.
+    fn branches(
+        &mut self,
+        keyword: &'static str,
+        branches: impl Iterator<Item = Id>,
+        value: Value<'_>,
+        seen: &mut [bool],
+    ) -> Checked<'a> {
         let mut fitting = 0;
         let mut furthest = None::<Violation<'a>>;
-        for branch in self.schema.tape.at(all).elements() {
-            match self.attempt(branch.id, value, seen)? {
+        for branch in branches {
+            match self.attempt(branch, value, seen)? {
                 None if keyword == "anyOf" && seen.is_empty() => return Ok(()),
                 None => fitting += 1,
                 Some(violation) => furthest = Some(violation.or_further(furthest)),

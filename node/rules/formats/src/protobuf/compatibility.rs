@@ -1,6 +1,7 @@
 //! Compares two versions of a file, with the verdicts and the names of Confluent's registry.
 //!
 //! Messages match by name, and fields by number. Enums, options, services and extensions may change in any way.
+//! A map also matches the list of entries that Karapace stores for it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -84,6 +85,7 @@ impl<'a> Comparison<'a> {
                     self.nested(&reader.message(new_id).nested.all, &message.nested.all, user);
                 }
                 Some(_) => {}
+                None if message.is_like_entry => {}
                 None => {
                     let why = format!("the reader lacks the message {}", &message.full_name[1..]);
                     self.add("MESSAGE_REMOVED", &path(message), why);
@@ -160,8 +162,16 @@ impl<'a> Comparison<'a> {
     /// `new` and `old` are the fields at `place`, or the keys or the values of their maps.
     fn fields(&mut self, place: Place<'a>, new: &Field, old: &Field, may_be_map: bool) {
         let (reader, writer) = (self.reader, self.writer);
-        let kinds = [(reader, new), (writer, old)].map(|(types, field)| match field.declared {
-            Declared::Message(id) if may_be_map && types.message(id).is_entry => Kind::Map,
+        let sides = [(reader, new), (writer, old)];
+        let has_map = may_be_map
+            && sides.iter().any(|(types, it)| matches!(it.declared, Declared::Message(id) if types.message(id).is_entry));
+        let kinds = sides.map(|(types, field)| match field.declared {
+            Declared::Message(id) if has_map && types.message(id).is_entry => Kind::Map,
+            Declared::Message(id)
+                if has_map && field.is_repeated() && types.message(id).is_like_entry =>
+            {
+                Kind::Map
+            }
             Declared::Message(_) | Declared::Unknown => Kind::Message,
             Declared::Group(_) => Kind::Group,
             _ => Kind::Scalar,

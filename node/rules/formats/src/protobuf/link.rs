@@ -11,7 +11,7 @@ use super::tree::{
     self, Declarations, ENUM, File, GROUP, Label, MESSAGE, NAME_BYTES_MAX, NUMBER_MAX, Role, Value,
     camel_case,
 };
-use super::types::{Declared, Enum, Field, Id, KEY, Message, Nested, Types};
+use super::types::{Declared, Enum, Field, Id, KEY, Message, Nested, Types, VALUE};
 use super::{Unsupported, parse, read_descriptor};
 
 /// The types that a schema imports without a reference, because every serializer has them.
@@ -71,6 +71,12 @@ impl<'a> Linker<'a> {
         }
         for (index, (source, message)) in std::mem::take(&mut linker.messages).iter().enumerate() {
             linker.define(*source, index, message);
+        }
+        let types = &linker.types;
+        let like_entries: Vec<_> =
+            types.messages.iter().flat_map(|it| like_entries(types, it)).collect();
+        for id in like_entries {
+            linker.types.messages[id.index as usize].is_like_entry = true;
         }
         for (source, scope, extend) in std::mem::take(&mut linker.extends) {
             linker.extend(source, &scope, extend)?;
@@ -255,6 +261,20 @@ impl<'a> Linker<'a> {
             self.fault.get_or_insert_with(fault);
         }
     }
+}
+
+/// For `map<K, V> unit_prices`, protoc declares `repeated UnitPricesEntry unit_prices` and that message beside it.
+fn like_entries(types: &Types, outer: &Message) -> impl Iterator<Item = Id> {
+    outer.fields.iter().filter(|it| it.is_repeated()).filter_map(|field| {
+        let Declared::Message(id) = field.declared else { return None };
+        let inner = types.messages.get(id.index as usize).filter(|_| !id.is_built_in)?;
+        let name = || format!("{}.{}Entry", outer.full_name, field.name.replace('_', ""));
+        let fields = inner.fields.iter().map(|it| (it.number, &*it.name, it.is_repeated()));
+        let is_like = !inner.is_entry
+            && fields.eq([(KEY, "key", false), (VALUE, "value", false)])
+            && inner.full_name.eq_ignore_ascii_case(&name());
+        is_like.then_some(id)
+    })
 }
 
 fn full_name(scope: &str, name: &str) -> Result<String, String> {

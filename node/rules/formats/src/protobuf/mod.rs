@@ -10,6 +10,7 @@ mod encode;
 mod link;
 mod normalize;
 mod options;
+mod other_registries;
 mod parse;
 mod print;
 mod read_descriptor;
@@ -25,6 +26,7 @@ use std::collections::BTreeSet;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 
+pub use other_registries::Rendering;
 use print::Layout;
 use tree::{File, Import};
 pub use tree::{Label, camel_case};
@@ -157,10 +159,16 @@ impl Schema {
     }
 
     /// Like Confluent's, it lacks the imports and the options that no reference declares. No client could load it otherwise.
-    pub(crate) fn serialized(&self) -> String {
+    pub(crate) fn serialized(&self, has_unmarked_maps: bool) -> String {
         let mut file = self.file();
         file.imports.retain(|it| !self.missing.contains(&it.1));
-        STANDARD.encode(write_descriptor::write(file, &self.types))
+        STANDARD.encode(write_descriptor::write(file, &self.types, has_unmarked_maps))
+    }
+
+    pub(crate) fn rendered(&self, rendering: Rendering) -> String {
+        let mut file = self.file();
+        other_registries::reduce(&mut file, &self.types, rendering);
+        print::print(&file, Layout::Stored)
     }
 
     pub(crate) fn incompatibilities(

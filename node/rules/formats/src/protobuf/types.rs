@@ -191,6 +191,8 @@ pub struct Message {
     pub fields: Vec<Field>,
     /// Whether it is the entry of a map.
     pub is_entry: bool,
+    /// Whether it only has the name, the fields and the use that protoc gives to an entry. Karapace drops the option `map_entry`.
+    pub is_like_entry: bool,
     /// Whether a field is written as `map<K, V>`. Another registry may have moved that field among the nested messages.
     pub has_implied_entry: bool,
     pub(super) is_group: bool,

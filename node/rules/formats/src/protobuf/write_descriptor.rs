@@ -14,9 +14,9 @@ use super::wire::{put_bytes, put_integer};
 /// The registry does not know the name of a file. Confluent's gives it this one.
 const FILE_NAME: &str = "default";
 
-pub(super) fn write(mut file: File, types: &Types) -> Vec<u8> {
+pub(super) fn write(mut file: File, types: &Types, has_unmarked_maps: bool) -> Vec<u8> {
     options::for_each(&mut file, types, options::encode);
-    let writer = Writer { types, is_proto2: file.is_proto2() };
+    let writer = Writer { types, is_proto2: file.is_proto2(), has_unmarked_maps };
     let scope = file.scope();
     let mut out = named(FILE_NAME);
     if !file.package.is_empty() {
@@ -45,6 +45,7 @@ pub(super) fn write(mut file: File, types: &Types) -> Vec<u8> {
 struct Writer<'a> {
     types: &'a Types,
     is_proto2: bool,
+    has_unmarked_maps: bool,
 }
 
 impl Writer<'_> {
@@ -128,7 +129,9 @@ impl Writer<'_> {
             _ if field.type_number == GROUP => GROUP,
             _ => MESSAGE,
         };
-        if declared != Declared::Unknown {
+        let may_be_map = self.has_unmarked_maps
+            && matches!(declared, Declared::Message(id) if self.types.message(id).is_like_entry);
+        if declared != Declared::Unknown && !may_be_map {
             put_integer(&mut out, 5, scalar.unwrap_or(other));
         }
         if scalar.is_none() {

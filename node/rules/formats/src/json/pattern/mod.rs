@@ -120,7 +120,18 @@ impl Set {
 impl Pattern {
     /// Whether the pattern matches any part of the text.
     pub(super) fn is_found(&self, text: &str, steps: &mut usize) -> Result<bool, OutOfSteps> {
+        self.is_found_within(text, steps, usize::MAX)
+    }
+
+    /// The same with a limit of memory.
+    pub(super) fn is_found_within(
+        &self,
+        text: &str,
+        steps: &mut usize,
+        memory_bytes: usize,
+    ) -> Result<bool, OutOfSteps> {
         let mut search = Search {
+            frames_max: FRAMES_MAX.min(memory_bytes / (2 * size_of::<Frame>())),
             pattern: self,
             text,
             registers: vec![0; self.registers],
@@ -158,6 +169,7 @@ struct Search<'a> {
     text: &'a str,
     registers: Vec<u32>,
     frames: Vec<Frame>,
+    frames_max: usize,
     operations: usize,
 }
 
@@ -311,7 +323,7 @@ impl Search<'_> {
 
     fn pay(&mut self, operations: usize) -> Result<(), OutOfSteps> {
         self.operations = self.operations.checked_sub(operations).ok_or(OutOfSteps)?;
-        if self.frames.len() > FRAMES_MAX { Err(OutOfSteps) } else { Ok(()) }
+        if self.frames.len() > self.frames_max { Err(OutOfSteps) } else { Ok(()) }
     }
 }
 

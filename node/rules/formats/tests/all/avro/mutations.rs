@@ -79,7 +79,7 @@ fn value(schema: &avro::Schema, id: TypeId, depth: usize, random: &mut Random) -
         Type::Union(branches) => {
             let branch = *random.pick(branches);
             format!(
-                "{{\"{}\":{}}}",
+                "{{\"@{}\":{}}}",
                 schema[branch].full_name(),
                 value(schema, branch, depth, random)?
             )

@@ -90,7 +90,8 @@ fn values_are_encoded() {
         ("['double','long']", "1", b"\x02\x02"),
         ("['float','double']", "0.30000000000000004", b"\x02\x34\x33\x33\x33\x33\x33\xd3\x3f"),
         ("['int','long']", "{'long':1}", b"\x02\x02"),
-        ("['string',{'type':'map','values':'string'}]", "{'string':''}", b"\x02\x02\x0cstring\0\0"),
+        ("['int','long']", "{'@long':1}", b"\x02\x02"),
+        ("['string','bytes']", "{'@bytes':'/w=='}", b"\x02\x02\xff"),
     ];
     for (of, value, bytes) in cases {
         assert_eq!(encode(of, value).as_deref(), Ok(*bytes), "{of} {value}");
@@ -162,4 +163,25 @@ fn one_of_two_records_is_never_guessed() {
     assert_eq!(encode("{'id':1}", Some("Moved")).unwrap(), b"\0\x02\0");
     assert!(encode("{'id':1,'to':1}", Some("a.Closed")).unwrap_err().contains("no field to"));
     assert_eq!(encode("{'id':1}", Some("Lost")).unwrap_err(), "the schema has no record Lost");
+}
+
+#[test]
+fn avros_json_encoding_is_read_as_specified_or_refused() {
+    let money = format!("['null',{MONEY}]");
+    let beside = record("S", "{'name':'a','type':'bytes'},{'name':'b','type':['null','int']}");
+    let cases: &[(&str, &str, &[u8])] = &[
+        (&money, "{'bytes':'09'}", b"\x02\x0409"),
+        (&money, "{'bytes':'12'}", b"\x02\x0412"),
+        (MONEY, "'09'", b"\x0409"),
+        ("['null','bytes']", "{'bytes':'test'}", b"\x02\x08test"),
+        ("['null','bytes']", "{'bytes':'\\u00ff'}", b"\x02\x02\xff"),
+        (&beside, "{'a':'test','b':{'int':1}}", b"\x08test\x02\x02"),
+        ("['string',{'type':'map','values':'string'}]", "{'string':''}", b"\0\0"),
+    ];
+    for (of, value, bytes) in cases {
+        assert!(encode(of, value).unwrap_err().ends_with("add --avro-json"), "{of} {value}");
+        let flowstone_formats::Schema::Avro(schema) = schema(&with_field(of)) else { panic!() };
+        let specified = schema.encode_avro_json(&json(&format!("{{'f':{value}}}")));
+        assert_eq!(specified.as_deref(), Ok(*bytes), "{of} {value}");
+    }
 }

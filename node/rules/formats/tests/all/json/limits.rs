@@ -151,3 +151,33 @@ fn a_union_of_types_that_refer_to_each_other_can_be_reordered() {
         |branches: String| schema(&format!("{{'oneOf':[{branches}],'definitions':{{{types}}}}}"));
     assert_eq!(differences(&union(joined(30, to)), &union(joined(30, |at| to(29 - at)))), "");
 }
+
+#[test]
+fn a_valid_value_may_try_every_branch_for_each_element() {
+    let numbers = format!("[{}]", joined(1000, |at| (at % 300).to_string()));
+    for branch in ["{'const':AT,'title':'t'}", "{'minimum':AT,'maximum':AT}"] {
+        let branches = joined(300, |at| branch.replace("AT", &at.to_string()));
+        let union = schema(&format!("{{'items':{{'oneOf':[{branches}]}}}}"));
+        assert_eq!(validate(&union, &numbers), Ok(()));
+        assert_eq!(validate(&union, "[0,300]").unwrap_err().field, "[]");
+    }
+}
+
+#[test]
+fn a_long_union_of_constants_has_the_verdicts_of_a_short_one() {
+    let branches = "{'enum':[1,'a','a']},{'const':1.0},{'const':'b','minLength':2},{'const':[2]},{'$ref':'#/$defs/c'}";
+    for keyword in ["oneOf", "anyOf"] {
+        let union = |more: &str| {
+            schema(&format!("{{'{keyword}':[{branches}{more}],'$defs':{{'c':{{'const':'c'}}}}}}"))
+        };
+        let short = union("");
+        let long = union(&",{'const':null}".repeat(10));
+        for value in ["1", "'a'", "'b'", "'c'", "'d'", "[2.0]", "[]", "{}"] {
+            assert_eq!(
+                validate(&long, value).is_ok(),
+                validate(&short, value).is_ok(),
+                "{keyword} {value}"
+            );
+        }
+    }
+}

@@ -44,6 +44,9 @@ pub struct EncodeOptions {
     /// Store the keys as they are
     #[arg(long, requires = "encode", conflicts_with_all = ["key_subject", "key_version", "key_message"])]
     plain_keys: bool,
+    /// Read Avro's own JSON encoding, as Java's tools print it, instead of the form of `consume --decode`
+    #[arg(long, requires = "encode")]
+    avro_json: bool,
 }
 
 /// The schemas of one run.
@@ -57,6 +60,7 @@ struct Encoder {
     id: u32,
     schema: Schema,
     message: Option<String>,
+    is_avro_json: bool,
     /// The subject and the version, for errors.
     source: String,
 }
@@ -80,7 +84,8 @@ impl EncodeOptions {
         let subjects = Subjects::new(self.registry.settings(common)?, common.timeout)?;
         let subject = self.subject.clone().unwrap_or_else(|| format!("{topic}-value"));
         let version = subjects.version(&subject, self.subject_version)?;
-        let value = Encoder::new(&subjects, Part::Value, &version, self.message.clone())?;
+        let value =
+            Encoder::new(&subjects, Part::Value, &version, self.message.clone(), self.avro_json)?;
         if !has_keys || self.plain_keys {
             return Ok(Some(Encoding { key: None, value }));
         }
@@ -90,8 +95,9 @@ impl EncodeOptions {
         if version.is_none() {
             eprintln!("Keys are stored as they are, because the subject {subject} does not exist.");
         }
-        let key =
-            version.map(|it| Encoder::new(&subjects, Part::Key, &it, self.key_message.clone()));
+        let key = version.map(|it| {
+            Encoder::new(&subjects, Part::Key, &it, self.key_message.clone(), self.avro_json)
+        });
         Ok(Some(Encoding { key: key.transpose()?, value }))
     }
 }
@@ -141,6 +147,7 @@ impl Encoder {
         part: Part,
         version: &Version,
         message: Option<String>,
+        is_avro_json: bool,
     ) -> Result<Self, Failure> {
         let source = format!("{} version {}", inert(&version.subject), version.number);
         let unusable = |why: String| Failure::Usage(format!("{source} cannot be used: {why}"));
@@ -148,13 +155,16 @@ impl Encoder {
         let id = u32::try_from(version.id)
             .map_err(|_| unusable("its id has more than four bytes".to_owned()))?;
         eprintln!("Each {} is written with {source} (id {id}).", part.name());
-        Ok(Self { part, id, schema, message, source })
+        Ok(Self { part, id, schema, message, is_avro_json, source })
     }
 
     fn encode(&self, json: &str, name: Option<&str>) -> Result<Vec<u8>, String> {
         let part = self.part.name();
         let source = &self.source;
-        let bytes = self.schema.encode(json.trim(), self.message.as_deref().or(name));
+        let bytes = match &self.schema {
+            Schema::Avro(schema) if self.is_avro_json => schema.encode_avro_json(json.trim()),
+            schema => schema.encode(json.trim(), self.message.as_deref().or(name)),
+        };
         let bytes =
             bytes.map_err(|why| format!("the {part} does not fit {source}: {}", inert(&why.0)))?;
         Ok([&[0][..], &self.id.to_be_bytes(), &bytes].concat())
@@ -182,7 +192,14 @@ mod tests {
     fn encoding() -> Encoding {
         let encoder = |part, id| {
             let schema = Schema::compile(Format::Avro, "\"string\"", &[]).unwrap();
-            Encoder { part, id, schema, message: None, source: "s version 1".to_owned() }
+            Encoder {
+                part,
+                id,
+                schema,
+                message: None,
+                is_avro_json: false,
+                source: "s version 1".to_owned(),
+            }
         };
         Encoding { key: Some(encoder(Part::Key, 1)), value: encoder(Part::Value, 258) }
     }
