@@ -55,7 +55,7 @@ impl Broker {
             shares: Shares::new(node.id, &tls.to_brokers),
             transaction_peers: TransactionPeers::new(node.id, &tls.to_brokers),
             to_leaders: Links::new(format!("broker-{}-metrics", node.id), &tls.to_brokers),
-            registry: Registry::new(registry, node.id, &tls.to_brokers),
+            registry: Registry::new(registry, node, &tls.to_brokers),
             shard,
         })
     }

@@ -38,6 +38,7 @@ mod placement;
 mod reassignments;
 mod registry;
 mod repaired;
+mod schema_ids;
 mod scram;
 mod sessions;
 mod slow_disks;
@@ -81,6 +82,7 @@ pub use placement::{UsableBroker, place};
 pub use reassignments::{Reassigned, Reassignment, Target};
 pub use registry::{REGISTRY_OWNER_KEY, SCHEMAS_TOPIC, is_owned_by_registry};
 pub use repaired::{INSPECTED_INCARNATION, REPAIR_PENDING_KEY, mark_inspected};
+pub use schema_ids::{SCHEMA_IDS_GROUP, highest_schema_id, note_schema_id};
 pub use scram::{
     DescribedScram, SCRAM_ITERATIONS, ScramDeletion, ScramMechanism, ScramUpsertion,
     alter_user_scram_credentials, describe_user_scram_credentials,

@@ -128,6 +128,7 @@ pub fn restore_topic(
             _ => {}
         }
     }
+    records.extend(crate::schema_ids::for_restored_topic(image));
     check_batch(image, &records)?;
     Ok(Decision::atomic(records, CreatedTopic { id: *id, ..created }))
 }

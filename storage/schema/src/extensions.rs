@@ -79,6 +79,8 @@ extensions! {
         "The replicas on slow disks that are to leave their ISRs.";
     ANSWERING_BROKERS = 10_005, "AssignReplicasToDirs request",
         "The other brokers that have just answered this broker.";
+    HIGHEST_SCHEMA_ID = 10_020, "AssignReplicasToDirs request",
+        "The highest id that the broker has seen in `_schemas`. The controller keeps it in a config of the group `__flowstone_registry`.";
     GRANTED = 10_000, "AssignReplicasToDirs response",
         "The controller's decision for each replica on a slow disk.";
     CLAIMS = 10_000, "Envelope request",

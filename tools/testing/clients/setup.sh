@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos chromium jars applications omb aiven python lint librdkafka node go deny valgrind profdata perf inferno xfs faketime network image containers packages repository package-tests release-tests ansible login machine arm promtool fips released seaweedfs minio
+#   base kcat kerberos chromium jars applications omb aiven python lint librdkafka node go takeover deny valgrind profdata perf inferno xfs faketime network image containers packages repository package-tests release-tests ansible login machine arm promtool fips released seaweedfs minio
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -126,7 +126,7 @@ declare_packages() {
         want perl "builds the FIPS module" perl -MFindBin -e 1
         want unifdef "checks the source of the FIPS module" command -v unifdef ;;
       lint) want python3-venv "ruff and mypy, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
-      node | go | deny | inferno | promtool | seaweedfs | minio | released) ;;
+      node | go | takeover | deny | inferno | promtool | seaweedfs | minio | released) ;;
       *) echo "setup.sh: unknown thing '$thing'" >&2; exit 2 ;;
     esac
   done
@@ -247,6 +247,15 @@ bring_go() {
   say "Go clients into $clients/go"
   mkdir -p "$clients/go"
   (cd "$here/go" && go test -c -o "$clients/go/smoke.test" . && go build -o "$clients/go/" ./delayed ./steered)
+  mark_done "$stamp"
+}
+
+bring_takeover() {
+  command -v go >/dev/null || { say "no go on this machine: the takeover from Karapace is left out"; return; }
+  local stamp=takeover-$(sum_of "$here"/takeover/{go.*,*.go})
+  done_before "$stamp" && return
+  say "Confluent's Go serializer into $clients/takeover"
+  (cd "$here/takeover" && GOTOOLCHAIN=local go build -o "$clients/takeover/serializer" .)
   mark_done "$stamp"
 }
 

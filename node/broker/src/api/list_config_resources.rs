@@ -3,6 +3,7 @@
 use super::config_resource::BROKER_LOGGER;
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use flowstone_base::refusal::Refusal;
+use flowstone_controller::SCHEMA_IDS_GROUP;
 use flowstone_metadata::ResourceKind;
 use flowstone_wire::messages::list_config_resources_response::ConfigResource;
 use flowstone_wire::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};
@@ -34,7 +35,8 @@ impl Respond for ListConfigResourcesRequest {
                 Some(kind @ (ResourceKind::Group | ResourceKind::ClientMetrics)) => {
                     let with_configs =
                         image.configs.keys().filter(|resource| resource.kind == kind);
-                    with_configs.map(|resource| resource.name.clone()).collect()
+                    let names = with_configs.map(|resource| resource.name.clone());
+                    names.filter(|name| name != SCHEMA_IDS_GROUP).collect()
                 }
                 None if kind == BROKER_LOGGER => brokers(),
                 None => {

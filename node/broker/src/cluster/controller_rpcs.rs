@@ -330,6 +330,11 @@ impl ToController for AssignReplicasToDirsRequest {
             if !assignments.is_empty() {
                 return active.assign_to_directories(sender, epoch, &assignments);
             }
+            if let Ok(id @ 1..) = u32::try_from(self.highest_schema_id) {
+                let noted =
+                    flowstone_controller::note_schema_id(active.image(), (sender, epoch), id);
+                return Ok(noted?.map(|()| Vec::new()));
+            }
             let ended =
                 end_kept(active.image(), (sender, epoch), expired, released, guarded_clock());
             Ok(ended?.map(|()| Vec::new()))

@@ -1,6 +1,7 @@
 //! Answers one request of the REST API: decides it on a table that is new enough, and appends its records.
 
 use super::follower::{self, CATCH_UP_MAX, LEADER_CHANGE_MAX, RETRY};
+use super::ids;
 use super::leader::{self, CONFLICT};
 use super::state::{Position, Snapshot};
 use super::topic::{self, Leader};
@@ -51,6 +52,9 @@ pub async fn answer(
     let mut decided = caller.read().await?;
     if decided.writes() {
         decided = Box::pin(caller.write(decided, is_deletion)).await?;
+        if let Some(id) = decided.decision.change.as_ref().and_then(|it| it.id) {
+            Box::pin(ids::report(broker, id)).await;
+        }
     }
     if let Some(Question { operation, resource, name }) = &decided.decision.denied {
         caller.permissions.may(*operation, *resource, name); // Counts and logs the denial.

@@ -3,6 +3,7 @@
 //! A round reads the log to its end. If requests wait, the round first asks the leader where the committed records end. So the table
 //! then has every change that was acknowledged before those requests came.
 
+use super::ids::SeenIds;
 use super::leader;
 use super::log::{self, Cursor};
 use super::state::{HOME_SHARD, Position, Snapshot};
@@ -106,6 +107,7 @@ struct Follower {
     has_begun: bool,
     /// Which tombstones were already gone at the first read, according to the leader of this epoch.
     expired_at_first: Option<(LeaderEpoch, Offset)>,
+    ids: SeenIds,
 }
 
 impl Follower {
@@ -119,6 +121,7 @@ impl Follower {
             cursor: Cursor::at(Offset::ZERO),
             has_begun: false,
             expired_at_first: None,
+            ids: SeenIds::default(),
         }
     }
 
@@ -133,6 +136,7 @@ impl Follower {
             let began = now();
             let asked = rounds.asked.get();
             let confirms = is_awaited() || failing_since.is_some();
+            let known_id = self.ids.highest(&broker);
             match self.round(confirms).await {
                 Ok(()) => {
                     (failing_since, *rounds.failure.borrow_mut()) = (None, None);
@@ -140,6 +144,7 @@ impl Follower {
                         info!("the schema registry reads {SCHEMAS_TOPIC} again");
                     }
                     if confirms {
+                        self.ids.check(known_id, &self.table);
                         rounds.answered.set(asked);
                         rounds.ended.notify_all();
                     }
@@ -280,9 +285,10 @@ impl Follower {
     }
 
     /// Publishes the table, unless nothing has changed.
-    fn publish(&self, position: Option<Position>) {
+    fn publish(&mut self, position: Option<Position>) {
+        self.ids.note(&self.broker, &self.table);
         let shared = &self.broker.registry().shared;
-        let standing = topic::standing(&self.broker, &self.table);
+        let standing = topic::standing(&self.broker, &self.table, self.ids.highest(&self.broker));
         let old = shared.snapshot().clone();
         if old.is_none_or(|old| old.position != position || old.standing != standing) {
             let new =

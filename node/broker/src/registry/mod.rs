@@ -9,12 +9,14 @@
 //! | HTTP | `listener` accepts, `connection` reads and sends, `logins` finds the principal |
 //! | one request | `calls` decides it, and appends its records |
 //! | the table | `follower` keeps it current with what `log` reads |
+//! | ids | `ids` keeps the highest one in the cluster's metadata |
 //! | Produce | `validation` checks the records of a batch |
 //! | the topic | `topic` finds its leader and its owner, and creates it; `leader` is what the leader does |
 
 mod calls;
 mod connection;
 mod follower;
+mod ids;
 pub mod leader;
 pub mod listener;
 mod log;

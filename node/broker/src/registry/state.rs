@@ -1,7 +1,7 @@
 //! The registry's state: that of the node, and that of each shard. All of it stays empty on a node that does not use the registry.
 
 use flowstone_base::budget::{Budget, Held};
-use flowstone_base::node::LISTENER_SHARD;
+use flowstone_base::node::{LISTENER_SHARD, Node};
 use flowstone_config::Config;
 use flowstone_links::{Links, Security};
 use flowstone_metadata::Image;
@@ -9,7 +9,7 @@ use flowstone_registry::{Compiled, Table, TopicOrigin};
 use flowstone_runtime::local::Notify;
 use flowstone_security::login::exchange::Proved;
 use flowstone_transport::Stream;
-use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, Uuid};
+use flowstone_types::{Instant, LeaderEpoch, Offset, Uuid};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -23,6 +23,10 @@ pub const HOME_SHARD: usize = LISTENER_SHARD;
 const BODIES_BYTES_MAX: u64 = 8 << 20;
 /// The same for responses.
 const RESPONSES_BYTES_MAX: u64 = 8 << 20;
+/// The validations of one shard have one in so many bytes of the shard's memory.
+const VALIDATION_PART: u64 = 16;
+/// They have at least this much.
+const VALIDATION_BYTES_MIN: u64 = 16 << 20;
 
 /// The table at one point of the log.
 pub struct Snapshot {
@@ -114,13 +118,19 @@ pub struct Registry {
     pub(super) responses: Rc<Budget>,
     /// The HTTP connections.
     pub(super) connections: Connections,
+    /// The memory of this shard's validations on other threads.
+    pub validations: Rc<Budget>,
+    /// One costly validation of the node runs at a time, on [`HOME_SHARD`].
+    pub(super) costly_validations: Turns,
     /// Until then, topics that only report invalid records do not wait for a newer table.
     pub(super) reports_pause_until: Cell<Instant>,
 }
 
 impl Registry {
-    /// For a shard of broker `me`.
-    pub fn new(shared: Arc<Shared>, me: NodeId, to_brokers: &Security) -> Self {
+    /// For a shard of this node.
+    pub fn new(shared: Arc<Shared>, node: &Node, to_brokers: &Security) -> Self {
+        let me = node.id;
+        let validation_bytes = VALIDATION_BYTES_MIN.max(node.memory.shard_bytes / VALIDATION_PART);
         Self {
             shared,
             rounds: Rounds::default(),
@@ -134,6 +144,8 @@ impl Registry {
             bodies: Budget::new(BODIES_BYTES_MAX),
             responses: Budget::new(RESPONSES_BYTES_MAX),
             connections: Connections::default(),
+            validations: Budget::new(validation_bytes),
+            costly_validations: Turns::default(),
             reports_pause_until: Cell::default(),
         }
     }

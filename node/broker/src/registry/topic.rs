@@ -103,8 +103,8 @@ pub fn is_reserved(node: &Node, name: &str) -> bool {
     name == SCHEMAS_TOPIC && !node.config.settings.registry_listener.is_empty()
 }
 
-/// Whether the registry may write the topic, or create it.
-pub fn standing(broker: &Broker, table: &Table) -> Standing {
+/// Whether the registry may write the topic, or create it. `highest_id` is the highest id that the broker knows of.
+pub fn standing(broker: &Broker, table: &Table, highest_id: u32) -> Standing {
     let image = &*broker.view.image();
     let Some(topic) = image.topics.named(SCHEMAS_TOPIC) else {
         let old = image.brokers.iter().find(|(_, it)| !features::has_registry(&it.features));
@@ -138,20 +138,15 @@ pub fn standing(broker: &Broker, table: &Table) -> Standing {
     let identity = u64::from_be_bytes(*digest.first_chunk().expect("a digest is longer"));
     let is_copy = state != MirrorState::None
         || !source.is_empty()
-        || (table.counts().schemas == 0 && may_have_foreign_ids(broker, image));
-    Standing { read_only, origin: TopicOrigin { identity, is_copy } }
+        || (table.counts().schemas == 0 && may_have_foreign_ids(image));
+    Standing { read_only, origin: TopicOrigin { identity, is_copy, highest_id } }
 }
 
-/// Whether records may name the ids of another `_schemas`: of one that was deleted, or that a mirror or a restore has left behind.
-fn may_have_foreign_ids(broker: &Broker, image: &Image) -> bool {
+/// Whether records may name the ids of another `_schemas`, which a mirror or a restore has left behind.
+fn may_have_foreign_ids(image: &Image) -> bool {
     /// MirrorMaker 2 and `mode = copy` mark no topic, but keep their progress in topics with this prefix.
     const OF_MIRRORS: &str = "mm2-";
-    broker.replicas.deleted_topics.had(SCHEMAS_TOPIC)
-        || image
-            .topics
-            .iter_from(OF_MIRRORS)
-            .next()
-            .is_some_and(|it| it.name.starts_with(OF_MIRRORS))
+    image.topics.iter_from(OF_MIRRORS).next().is_some_and(|it| it.name.starts_with(OF_MIRRORS))
         || image.configs.values().any(|configs| configs.contains_key(MirrorState::SOURCE_KEY))
 }
 

@@ -1,8 +1,11 @@
 //! Checks a producer's batch against its schemas: performs what `flowstone_registry::validation` decides.
 //!
 //! A check begins on the shard, with the node's current table of schemas. A long check continues on
-//! another thread. If a schema is unknown, the check waits for a newer table.
+//! another thread, in short turns. If a schema is unknown, the check waits for a newer table.
+//!
+//! Invariant: a check holds no memory that other work needs, and only one check of the node holds a thread for long.
 
+use super::state::HOME_SHARD;
 use super::{caught_up, compiled, table};
 use crate::broker::Broker;
 use bytes::Bytes;
@@ -20,7 +23,15 @@ use std::time::Duration;
 
 /// How long one batch is checked on the shard.
 const ON_SHARD_MAX: Duration = Duration::from_millis(1);
-/// The longest time that one batch is checked on another thread. Only a schema that is deliberately
+/// After this time, a check gives its thread and its memory back, and waits for its next turn.
+const TURN_MAX: Duration = Duration::from_millis(25);
+/// The decompressed pieces of a batch.
+const PIECES_BYTES: usize = 2 << 20;
+/// The node's one costly check has one in so many bytes of the node's memory. The cache leaves that much free.
+const COSTLY_PART: u64 = 4;
+/// It has at least this much, which suffices for any value of 1 MiB.
+const COSTLY_BYTES_MIN: u64 = 64 << 20;
+/// The longest time that one batch is checked on other threads. Only a schema that is deliberately
 /// slow to check comes near this limit.
 const OFF_SHARD_MAX: Duration = Duration::from_secs(10);
 /// How long a batch waits for a newer table of schemas, if its topic only reports invalid records
@@ -37,31 +48,26 @@ pub async fn validate(
     validation: Validation,
     batch: Bytes,
 ) -> Findings {
-    let window = window_bytes(&batch) as u64;
-    let mut check = BatchCheck::new(topic, validation, batch);
+    let window_bytes = window_bytes(&batch);
     let table = table(broker).unwrap_or_default();
     let compiled = Arc::clone(compiled(broker));
-    let mut schemas = Schemas { table, is_current: false, compiled };
-    let mut result = run(&mut check, &schemas, Place::Shard);
+    let schemas = Schemas { table, is_current: false, compiled };
+    let check = BatchCheck::new(topic, validation, batch);
+    let mut job = Job { check, schemas, window_bytes, place: Place::Shard, spent: Duration::ZERO };
+    let mut result = job.run();
     let unfinished = loop {
         match result {
             Ok(()) => break None,
             Err(Stop::UnknownSchema) => match newer_table(broker, validation).await {
                 Ok(table) => {
-                    schemas.table = table;
-                    schemas.is_current = true;
-                    result = run(&mut check, &schemas, Place::Shard);
+                    job.schemas.table = table;
+                    job.schemas.is_current = true;
                 }
                 // NOT_ENOUGH_REPLICAS is used because every producer retries after that error.
                 Err(why) => break Some(Refusal::new(ErrorCode::NotEnoughReplicas, why)),
             },
-            Err(stop @ (Stop::Large | Stop::Uncompiled)) => {
-                let _window = broker.connections.memory.windows.take(window).await;
-                let work = move || (run(&mut check, &schemas, Place::Thread), check, schemas);
-                let is_costly = stop == Stop::Uncompiled;
-                (result, check, schemas) =
-                    if is_costly { offload_costly(work).await } else { offload(work).await };
-            }
+            Err(Stop::Large | Stop::Uncompiled) => job.place = job.place.next(costly_bytes(broker)),
+            Err(Stop::OutOfTime) if job.spent < OFF_SHARD_MAX => {}
             Err(Stop::OutOfTime) => {
                 let why = format!(
                     "its records cannot be checked against their schemas within {} s. Send smaller batches",
@@ -70,15 +76,67 @@ pub async fn validate(
                 break Some(Refusal::new(ErrorCode::MessageTooLarge, why));
             }
         }
+        (result, job) = Box::pin(job.take_turn(broker, result == Err(Stop::Uncompiled))).await;
     };
-    let Faults { count, refused, reported } = check.into_faults();
+    let Faults { count, refused, reported } = job.check.into_faults();
     let refusal = invalid_records(refused).or(unfinished.filter(|_| validation.may_refuse()));
     Findings { invalid_records: count, refusal, reported }
 }
 
-fn run(check: &mut BatchCheck, schemas: &Schemas, place: Place) -> Result<(), Stop> {
-    let until = now().after(if place == Place::Shard { ON_SHARD_MAX } else { OFF_SHARD_MAX });
-    check.run(schemas, place, || now() >= until)
+fn costly_bytes(broker: &Broker) -> usize {
+    let node = &broker.node;
+    let bytes = node.memory.shard_bytes * node.data_shards.len() as u64;
+    COSTLY_BYTES_MIN.max(bytes / COSTLY_PART) as usize
+}
+
+/// A check between its turns.
+struct Job {
+    check: BatchCheck,
+    schemas: Schemas,
+    /// The memory of the batch's decompressor.
+    window_bytes: usize,
+    place: Place,
+    /// The time of all turns.
+    spent: Duration,
+}
+
+impl Job {
+    /// Waits for memory and a thread, and runs one turn. `compiles` says that the turn begins with a compilation.
+    async fn take_turn(mut self, broker: &Rc<Broker>, compiles: bool) -> (Result<(), Stop>, Self) {
+        let place = self.place;
+        let inflating_bytes = self.window_bytes + PIECES_BYTES;
+        let work = move || (self.run(), self);
+        match place {
+            Place::Shard => work(),
+            Place::Thread(effort) => {
+                let bytes = effort.memory_bytes + inflating_bytes;
+                let _memory = broker.registry().validations.take(bytes as u64).await;
+                if compiles { offload_costly(work).await } else { offload(work).await }
+            }
+            Place::Alone(_) => {
+                let in_turn = async move |home: Rc<Broker>| {
+                    let _turn = home.registry().costly_validations.wait().await;
+                    offload_costly(work).await
+                };
+                broker.call(HOME_SHARD, move |home| in_turn(Rc::clone(home))).await
+            }
+        }
+    }
+
+    /// A turn on a thread first decompresses the records that are checked already. It then goes on for at least that long.
+    fn run(&mut self) -> Result<(), Stop> {
+        let began = now();
+        let mut until = (self.place == Place::Shard).then(|| began.after(ON_SHARD_MAX));
+        let is_over = || {
+            let time = now();
+            time >= *until.get_or_insert_with(|| time.after(TURN_MAX.max(time.since(began))))
+        };
+        let result = self.check.run(&self.schemas, self.place, is_over);
+        if self.place != Place::Shard {
+            self.spent += now().since(began);
+        }
+        result
+    }
 }
 
 /// A table with every schema that was registered before the batch arrived. A topic that only

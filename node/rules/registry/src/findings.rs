@@ -1,4 +1,4 @@
-//! What would not carry over from another registry, for `flowstone registry check`.
+//! The records that would not carry over from another registry, for `flowstone registry check`. `takeover.rs` has the rest.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -45,6 +45,26 @@ pub enum FindingKind {
     UnsupportedSetting,
     /// A record of an association, an exporter, a key or another feature.
     UnsupportedRecord,
+    /// No record has the global compatibility level.
+    DefaultLevel,
+    /// The latest version of a subject could not be registered as its next version.
+    RefusedVersion,
+    /// The same, because of the subject's compatibility level.
+    IncompatibleVersion,
+    /// The latest version of a subject would be refused under a new subject.
+    InvalidSchema,
+    /// A mode that refuses new versions.
+    Mode,
+    /// An id with different schemas in several contexts.
+    SharedId,
+    /// A context besides the default one.
+    Context,
+    /// A JSON schema with references.
+    JsonReference,
+    /// A Protobuf text in the spelling of the brokers.
+    ProtobufText,
+    /// No schema has the highest id.
+    HighestId,
 }
 
 impl FindingKind {
@@ -59,6 +79,16 @@ impl FindingKind {
             Self::Alias => "alias",
             Self::UnsupportedSetting => "unsupported-setting",
             Self::UnsupportedRecord => "unsupported-record",
+            Self::DefaultLevel => "default-level",
+            Self::RefusedVersion => "refused-version",
+            Self::IncompatibleVersion => "incompatible-version",
+            Self::InvalidSchema => "invalid-schema",
+            Self::Mode => "mode",
+            Self::SharedId => "back-shared-id",
+            Self::Context => "back-context",
+            Self::JsonReference => "back-json",
+            Self::ProtobufText => "back-protobuf",
+            Self::HighestId => "back-highest-id",
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Which ids may have been given out, also where no SCHEMA record shows them.
+//! Which ids may have been given out, also where no SCHEMA record shows them. All contexts share one counter.
 //!
-//! Compaction removes a permanently deleted schema, and a copy of `_schemas` may lack its newest records. Records of other topics
-//! still name those ids. So the value of a NOOP record keeps the highest ids.
+//! Compaction removes a permanently deleted schema, so the value of a NOOP record keeps the highest id. `_schemas` may also lose
+//! records, or be a copy that lacks the newest ones. Records of other topics still name those ids, so new ids then skip ahead.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::limits::NUMBER_MAX;
 use crate::table::Table;
 
-/// A copy skips at least so many ids. Its source must have given out fewer since the last record that was copied.
+/// New ids skip at least so many. Fewer must have been given out after the highest id that is still known.
 const SKIP_MIN: u64 = 1_000_000;
-/// It skips up to so many more, so that two copies of one source continue at different ids.
+/// They skip up to so many more, so that two copies of one source continue at different ids.
 const SKIP_SPREAD: u64 = 20_000_000;
 
 /// Where `_schemas` comes from.
@@ -22,6 +22,8 @@ pub struct TopicOrigin {
     pub identity: u64,
     /// Whether the topic was mirrored or restored, or is empty although other topics may name ids.
     pub is_copy: bool,
+    /// The highest id that this cluster has seen in any `_schemas`.
+    pub highest_id: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -31,35 +33,40 @@ pub struct UsedIds {
     identity: u64,
     /// Every context continues above this id, also a context that a copy has lost.
     floor: u32,
-    /// By context, where they are above the floor.
-    pub highest_ids: BTreeMap<String, u32>,
+    /// By context, where they are above the floor. Only Flowstone 0.4.0 writes any, and it requires the member.
+    highest_ids: BTreeMap<String, u32>,
+}
+
+impl UsedIds {
+    pub fn highest(&self) -> u32 {
+        self.highest_ids.values().copied().fold(self.floor, u32::max).min(NUMBER_MAX)
+    }
 }
 
 impl Table {
+    /// The highest id of all contexts that the records show, also of schemas that are gone.
+    pub const fn highest_id(&self) -> u32 {
+        self.highest_id
+    }
+
     /// Whether the last NOOP value was written to this very topic. If so, new ids need no new NOOP record.
     pub(crate) fn knows(&self, origin: TopicOrigin) -> bool {
         self.used_ids.as_ref().is_some_and(|used| used.identity == origin.identity)
     }
 
-    /// The highest id of a context that may have been given out.
-    pub(crate) fn highest_id(&self, context: &str, origin: TopicOrigin) -> u32 {
-        self.contexts.get(context).map_or(0, |it| it.highest_id).max(self.floor(origin))
+    /// The highest id that may have been given out.
+    pub(crate) fn highest_used_id(&self, origin: TopicOrigin) -> u32 {
+        let is_original = self.knows(origin) || (self.used_ids.is_none() && !origin.is_copy);
+        if is_original && self.highest_id >= origin.highest_id {
+            return self.highest_id;
+        }
+        let highest = self.highest_id.max(origin.highest_id);
+        let spread = (origin.identity.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % SKIP_SPREAD;
+        (u64::from(highest) + SKIP_MIN + spread).min(NUMBER_MAX.into()) as u32
     }
 
     pub(crate) fn used_ids_now(&self, origin: TopicOrigin) -> UsedIds {
-        let floor = self.floor(origin);
-        let above = self.contexts.iter().filter(|(_, context)| context.highest_id > floor);
-        let highest_ids = above.map(|(name, it)| (name.to_string(), it.highest_id)).collect();
-        UsedIds { identity: origin.identity, floor, highest_ids }
-    }
-
-    fn floor(&self, origin: TopicOrigin) -> u32 {
-        let recorded = self.used_ids.as_ref().map_or(0, |used| used.floor);
-        if self.knows(origin) || (self.used_ids.is_none() && !origin.is_copy) {
-            return recorded;
-        }
-        let highest = self.contexts.values().map(|it| it.highest_id).fold(recorded, u32::max);
-        let spread = (origin.identity.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % SKIP_SPREAD;
-        (u64::from(highest) + SKIP_MIN + spread).min(NUMBER_MAX.into()) as u32
+        let floor = self.highest_used_id(origin);
+        UsedIds { identity: origin.identity, floor, highest_ids: BTreeMap::new() }
     }
 }

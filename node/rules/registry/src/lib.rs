@@ -25,6 +25,7 @@ mod settings;
 mod stored;
 mod subject;
 mod table;
+mod takeover;
 pub mod validation;
 
 pub use access::{Access, Question};

@@ -12,8 +12,6 @@ pub const SETTING_BYTES_MAX: usize = 64 << 10;
 pub const SUBJECT_BYTES_MAX: usize = 1024;
 /// The most bytes of a new context's name.
 pub const CONTEXT_BYTES_MAX: usize = 128;
-/// The most contexts. The highest ids of all contexts share one record: 2,000 x (2 x 128 + 14) bytes fit into a batch.
-pub const CONTEXTS_MAX: usize = 2000;
 /// The longest chain of references.
 pub const REFERENCE_DEPTH_MAX: usize = 32;
 /// The most schemas that one schema refers to, directly or indirectly.

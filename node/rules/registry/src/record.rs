@@ -16,7 +16,7 @@ use crate::ids::UsedIds;
 use crate::json::{self, Object};
 use crate::limits::NUMBER_MAX;
 use crate::settings::{Config, LEVEL, Level, Mode};
-use crate::stored::{Reference, StoredSchema};
+use crate::stored::{Author, Reference, StoredSchema};
 use crate::subject;
 use crate::table::Version;
 
@@ -147,6 +147,11 @@ pub fn read_version(
     Reference::qualify(&mut references, subject::context(subject));
     let mut schema = StoredSchema::new(format, it.schema, references, it.metadata, it.rule_set);
     schema.id = it.id;
+    schema.author = match it.ts {
+        Some(_) => Author::Timed,
+        None if value.ends_with(br#""schemaType":"PROTOBUF"}"#) => Author::Karapace,
+        None => Author::Untimed,
+    };
     // Confluent's registry stores the GUID when it encrypts metadata.
     let md5 = it.unused.get("md5").and_then(|it| BASE64_STANDARD.decode(it.as_str()?).ok());
     schema.guid = md5.and_then(|it| it.try_into().ok()).unwrap_or(schema.guid);
@@ -178,8 +183,13 @@ pub fn version(subject: &str, version: &Version, keeps_offset: bool) -> Record {
     let Version { number, schema, .. } = version;
     let head =
         Object::new().with("subject", subject).with("version", number).with("id", &schema.id);
-    let mut value = schema
-        .describe(head, &schema.references, false)
+    let is_of_karapace = schema.author == Author::Karapace;
+    let head = if is_of_karapace {
+        schema.annotate(head, &schema.references)
+    } else {
+        schema.describe(head, &schema.references, false)
+    };
+    let mut value = head
         .with("schema", &schema.text)
         .with("deleted", &version.is_deleted)
         .with_some("offset", keeps_offset.then_some(version.offset))
@@ -187,6 +197,7 @@ pub fn version(subject: &str, version: &Version, keeps_offset: bool) -> Record {
     if let Some(unused) = &version.unused {
         value = value.members(&[unused]);
     }
+    let value = value.with_some("schemaType", is_of_karapace.then(|| schema.format.name()));
     (Key::Schema(subject.into(), *number).bytes(), Some(value.end()))
 }
 

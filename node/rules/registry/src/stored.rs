@@ -13,11 +13,23 @@ use crate::subject;
 /// The version that stands for the newest version that is not deleted.
 pub const LATEST: i32 = -1;
 
+/// What a record tells of the registry that wrote it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Author {
+    /// The record has a time. Karapace never writes one.
+    Timed,
+    /// The record has no time.
+    Untimed,
+    /// The record also ends with the `schemaType` of Protobuf, as those of Karapace do, and the next Protobuf versions of its subjects.
+    Karapace,
+}
+
 /// A schema with its id, references, metadata and rule set.
 #[derive(Debug)]
 pub struct StoredSchema {
     pub(crate) id: u32,
     pub(crate) format: Format,
+    pub(crate) author: Author,
     pub(crate) text: Box<str>,
     pub(crate) guid: [u8; 16],
     pub(crate) references: Box<[Reference]>,
@@ -98,7 +110,17 @@ impl StoredSchema {
         }
         let guid = md5.finalize().0;
         let lookup_hash = OnceLock::new();
-        Self { id: 0, format, text, guid, references, metadata, rule_set, lookup_hash }
+        Self {
+            id: 0,
+            format,
+            author: Author::Timed,
+            text,
+            guid,
+            references,
+            metadata,
+            rule_set,
+            lookup_hash,
+        }
     }
 
     /// Whether both are the same, letter by letter.
@@ -127,8 +149,15 @@ impl StoredSchema {
         names_avro: bool,
     ) -> Object {
         let names_format = names_avro || self.format != Format::Avro;
+        self.annotate(
+            object.with_some("schemaType", names_format.then(|| self.format.name())),
+            references,
+        )
+    }
+
+    /// The same without `schemaType`.
+    pub(crate) fn annotate(&self, object: Object, references: &[Reference]) -> Object {
         object
-            .with_some("schemaType", names_format.then(|| self.format.name()))
             .with_some("references", Some(references).filter(|it| !it.is_empty()))
             .with_some("metadata", self.metadata.as_ref())
             .with_some("ruleSet", self.rule_set.as_ref())

@@ -1,6 +1,7 @@
 //! Checks the records of a producer's batch against their schemas.
 //!
-//! A check can stop before any record, and continue there on another thread or with a newer table.
+//! A check can stop before any record, and continue there on another thread or with a newer table. It begins with little
+//! effort, and moves to the next [`Place`] if a record needs more. So the memory of each place is known in advance.
 //!
 //! Invariant: no fault has a byte of a record. The first bytes of a value that was not written by a serializer look like an id, so
 //! an id is named only if the registry has it.
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use flowstone_batch::{Limits, RECORD_ERRORS_MAX, Record, records};
 use flowstone_config::{SubjectNameStrategy, Validation, ValueValidation};
 use flowstone_formats::framing::{Part, SchemaId, message_indexes};
-use flowstone_formats::{Format, InvalidSchema, Payload, Schema};
+use flowstone_formats::{Effort, Format, InvalidSchema, Payload, Schema};
 
 use crate::{Compiled, StoredSchema, Table};
 
@@ -26,13 +27,49 @@ const fn shard_value_bytes_max(format: Format) -> usize {
     }
 }
 
+/// For each value on a shard.
+const SHARD_EFFORT: Effort = Effort { steps: 100_000, memory_bytes: 1 << 20 };
+/// For each record on a thread, at first. A step takes about 15 ns.
+const SMALL_EFFORT: Effort = Effort { steps: 1_000_000, memory_bytes: 4 << 20 };
+/// The next effort. It suffices for about 2 MB of ordinary JSON.
+const LARGE_EFFORT: Effort = Effort { steps: 4_000_000, memory_bytes: 24 << 20 };
+
 /// Where a check runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Place {
     /// Other clients wait, so it compiles nothing and takes only small values.
     Shard,
-    /// It may take long.
-    Thread,
+    /// On a thread that other work needs soon. The memory includes the decompressed record.
+    Thread(Effort),
+    /// As the only such check of the node, with so much memory. A record that needs more is invalid.
+    Alone(usize),
+}
+
+impl Place {
+    /// The first place after the shard.
+    pub const THREAD: Self = Self::Thread(SMALL_EFFORT);
+
+    /// The place for a record that is too large for this one. The last place has `alone_bytes` of memory.
+    #[must_use]
+    pub fn next(self, alone_bytes: usize) -> Self {
+        match self {
+            Self::Shard => Self::THREAD,
+            Self::THREAD => Self::Thread(LARGE_EFFORT),
+            Self::Thread(_) | Self::Alone(_) => Self::Alone(alone_bytes),
+        }
+    }
+
+    const fn effort(self) -> Effort {
+        match self {
+            Self::Shard => SHARD_EFFORT,
+            Self::Thread(effort) => effort,
+            Self::Alone(memory_bytes) => Effort { memory_bytes, ..Effort::UNLIMITED },
+        }
+    }
+
+    const fn is_last(self) -> bool {
+        matches!(self, Self::Alone(_))
+    }
 }
 
 /// What a check knows of the registry.
@@ -50,11 +87,11 @@ pub struct Schemas {
 pub enum Stop {
     /// A record names a schema that a newer table may have.
     UnknownSchema,
-    /// The rest is too much for a shard.
+    /// The rest is too much for this place.
     Large,
     /// A schema must be compiled, which a shard does not do.
     Uncompiled,
-    /// The time of a thread is over.
+    /// The thread is needed for other work.
     OutOfTime,
 }
 
@@ -104,7 +141,10 @@ impl BatchCheck {
         let limits = match place {
             Place::Shard if self.batch.len() > SHARD_BATCH_BYTES_MAX => return Err(Stop::Large),
             Place::Shard => Limits { batch_bytes_max: SHARD_BATCH_BYTES_MAX, ..Limits::default() },
-            Place::Thread => Limits::default(),
+            Place::Thread(Effort { memory_bytes, .. }) | Place::Alone(memory_bytes) => {
+                let record_bytes_max = Limits::default().record_bytes_max.min(memory_bytes / 2);
+                Limits { record_bytes_max, ..Limits::default() }
+            }
         };
         let topic = Arc::clone(&self.topic);
         let validation = self.validation;
@@ -120,7 +160,7 @@ impl BatchCheck {
             let record = match record {
                 Ok(_) if index < self.done => continue,
                 Ok(record) => record,
-                Err(_) if place == Place::Shard => return Err(Stop::Large),
+                Err(_) if !place.is_last() => return Err(Stop::Large),
                 Err(error) => {
                     self.add(validation.may_refuse(), &format!("cannot be read: {error}"));
                     break;
@@ -252,9 +292,19 @@ impl<'a> PartCheck<'a> {
             {
                 Err(Unfit::Stop(Stop::Large))
             }
-            _ => schema
-                .validate(payload)
-                .map_err(|why| Unfit::Content(format!("does not fit schema {id}: {why}"))),
+            _ => {
+                let effort = self.place.effort();
+                let memory_bytes = effort.memory_bytes.saturating_sub(bytes.len());
+                match schema.validate_within(payload, Effort { memory_bytes, ..effort }) {
+                    Some(checked) => checked
+                        .map_err(|why| Unfit::Content(format!("does not fit schema {id}: {why}"))),
+                    None if self.place.is_last() => Err(Unfit::Content(format!(
+                        "needs more than {} bytes of memory for its validation. Send smaller values, or raise flowstone.memory.bytes",
+                        effort.memory_bytes
+                    ))),
+                    None => Err(Unfit::Stop(Stop::Large)),
+                }
+            }
         }
     }
 
@@ -285,7 +335,7 @@ impl<'a> PartCheck<'a> {
             table.schema(&self.subject, id).ok_or_else(|| self.unknown())?;
         let schema = match self.place {
             Place::Shard => compiled.get(table, stored).ok_or(Unfit::Stop(Stop::Uncompiled))?,
-            Place::Thread => compiled.compile(table, stored),
+            Place::Thread(_) | Place::Alone(_) => compiled.compile(table, stored),
         };
         self.last = Some((id, schema));
         Ok(())

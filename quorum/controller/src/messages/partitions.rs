@@ -107,6 +107,8 @@ schema! {
         leave: Vec<SlowReplica> [tag(extensions::LEAVE)],
         /// The other brokers that have just answered this one. Only their replicas count as healthy.
         answering_brokers: Vec<i32> [tag(extensions::ANSWERING_BROKERS)],
+        /// The highest id that the broker has seen in `_schemas`. 0 if the request has another purpose.
+        highest_schema_id: i32 [tag(extensions::HIGHEST_SCHEMA_ID)],
     }
 
     /// A replica on a slow disk, or with a damaged log.

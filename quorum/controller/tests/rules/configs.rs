@@ -591,6 +591,7 @@ fn a_restored_topic_has_the_id_of_its_objects_and_only_later_epochs() {
             image.topics.with_id(Uuid(600)).unwrap().partitions().map(|it| it.1.leader_epoch.0);
         assert_eq!(epochs.collect::<Vec<_>>(), [epoch; 2]);
     }
+    assert_eq!(flowstone_controller::highest_schema_id(&image), 1, "its records may name schemas");
     let refused = [("u", 700, 1), ("v", 600, 1), ("v", 1, 1), ("v", 700, i32::MAX)];
     let kinds =
         refused.map(|(name, id, epoch)| restore(&image, name, id, epoch).err().map(|it| it.kind));

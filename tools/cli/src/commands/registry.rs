@@ -34,7 +34,7 @@ It needs Read and DescribeConfigs on _schemas, and DescribeConfigs on the cluste
 /// `flowstone registry`.
 #[derive(Subcommand, Debug)]
 pub enum Registry {
-    /// Read the topic _schemas, and show what would not carry over to the brokers' registry
+    /// Read the topic _schemas, and show what would not carry over to the brokers' registry, or back
     #[command(after_help = CHECK_EXAMPLES)]
     Check,
 }
@@ -55,11 +55,13 @@ impl Registry {
             configs = block_on(cluster.topic_config(TOPIC))?;
             table = replay(&mut cluster, common.timeout)?;
             findings.extend(of_topic(topic, &configs, cluster.brokers.len()));
-            findings.extend(of_schemas(&table));
+        }
+        let is_owner = config(&configs, REGISTRY_OWNER_KEY).eq_ignore_ascii_case("true");
+        if topic.is_some() {
+            findings.extend(of_schemas(&table, is_owner));
         }
         findings.extend(of_brokers(&mut cluster, topic.as_ref(), table.memory_bytes()));
         let mut findings = by_urgency(findings);
-        let is_owner = config(&configs, REGISTRY_OWNER_KEY).eq_ignore_ascii_case("true");
         let is_mirrored = MirrorState::parse(config(&configs, MirrorState::KEY))
             .is_some_and(|it| !it.is_writable());
         let set = format!("flowstone configs set --topic {TOPIC} {REGISTRY_OWNER_KEY}");
@@ -198,7 +200,9 @@ fn of_topic(topic: &Topic, configs: &TopicConfigs, brokers: usize) -> Vec<Findin
     findings
 }
 
-fn of_schemas(table: &Table) -> Vec<Finding> {
+/// What stops a takeover is only a warning once the brokers own the topic.
+fn of_schemas(table: &Table, is_owner: bool) -> Vec<Finding> {
+    let stops_takeover = if is_owner { State::Warning } else { State::Wrong };
     let finding = |it: &flowstone_registry::Finding| {
         let (state, advice) = match it.kind {
             FindingKind::UnreadableRecord => (
@@ -231,6 +235,46 @@ fn of_schemas(table: &Table) -> Vec<Finding> {
                 State::Wrong,
                 "The brokers keep such records, but do not serve them. Keep the other registry if clients need them.",
             ),
+            FindingKind::DefaultLevel => (
+                State::Wrong,
+                "Show the level with `flowstone schemas compatibility --schema-registry URL`, where URL is the other registry. Repeat that with `--set LEVEL`, so that the other registry stores the level in the topic.",
+            ),
+            FindingKind::RefusedVersion => (
+                stops_takeover,
+                "Register a corrected version. If no producer uses the subject, run `flowstone schemas delete SUBJECT`.",
+            ),
+            FindingKind::IncompatibleVersion => (
+                stops_takeover,
+                "Give the subject a level that compares fewer versions: `flowstone schemas compatibility SUBJECT --set LEVEL`.",
+            ),
+            FindingKind::InvalidSchema => (
+                State::Warning,
+                "If new subjects get such schemas, send {\"validateNewSchemas\":false} with PUT /config once the brokers own the topic.",
+            ),
+            FindingKind::Mode => (
+                State::Warning,
+                "If that is not intended, run `flowstone schemas mode [SUBJECT] --set READWRITE` once the brokers own the topic.",
+            ),
+            FindingKind::SharedId => (
+                State::Warning,
+                "Before you go back to Karapace, delete one of the two schemas permanently. Its records cannot be read afterwards.",
+            ),
+            FindingKind::Context => (
+                State::Warning,
+                "Before you go back to Karapace, move the clients of this context to the default context.",
+            ),
+            FindingKind::JsonReference => (
+                State::Warning,
+                "Before you go back to Karapace, register a version without references.",
+            ),
+            FindingKind::ProtobufText => (
+                State::Warning,
+                "If a producer fails after the way back, run `flowstone schemas delete SUBJECT VERSION` there, and let the producer register its file again. The old id stays readable.",
+            ),
+            FindingKind::HighestId => (
+                State::Warning,
+                "Before you go back, register a new schema in the default context, and keep it.",
+            ),
         };
         Finding::new(it.kind.name(), state, it.to_string(), advice)
     };
@@ -239,7 +283,20 @@ fn of_schemas(table: &Table) -> Vec<Finding> {
         "subjects: {}, versions: {}, ids: {}",
         counts.subjects, counts.versions, counts.schemas
     );
-    table.findings().iter().map(finding).chain([Finding::good("schemas", read)]).collect()
+    let mut found = table.findings();
+    let takeover = table.takeover_findings().into_iter();
+    found.extend(takeover.filter(|it| !is_owner || it.kind != FindingKind::DefaultLevel));
+    let way_back = table.way_back_findings();
+    let is_way_back_clear = is_owner && way_back.is_empty();
+    let mut findings: Vec<_> = found.iter().chain(&way_back).map(finding).collect();
+    findings.push(Finding::good("schemas", read));
+    if is_way_back_clear {
+        findings.push(Finding::good(
+            "way back",
+            "no record is known to have another meaning in another registry",
+        ));
+    }
+    findings
 }
 
 /// A broker has a registry if it knows the registry's keys. Its version does not tell that between two releases.

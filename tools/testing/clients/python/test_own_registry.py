@@ -1,6 +1,7 @@
 """The brokers' schema registry, with Confluent's serializers, the commands and the console."""
 
 import json
+import struct
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
@@ -136,6 +137,27 @@ def test_keys_are_encoded_and_a_line_that_does_not_fit_is_named(served, name):
     assert flowstone.run(f"consume {name} --from beginning -e --decode -K :").stdout == lines
 
 
+@pytest.mark.parametrize("form", ["", "-f json"])
+def test_decoded_values_keep_their_branches_and_nulls(served, name, form):
+    events = [json.loads(record(it, id="int")) for it in ("Opened", "Closed")]
+    id_ = served.flowstone(f"schemas register {name}-value -", json.dumps(["null", "float", "double", "string", "bytes", *events]))["id"]
+    values = [b"\0", b"\4" + struct.pack("<d", 0.1), b"\6\x08/w==", b"\x08\2\xff", b"\x0a\2", b"\x0c\2"]
+    written = [b"\0" + id_.to_bytes(4) + it for it in values] + [None]
+    served.write(name, written)
+    lines = served.flowstone.run(f"consume {name} --from beginning -e --decode {form}").stdout
+    served.flowstone(f"produce {name} --encode {form}", lines)
+    assert served.read(name, 2 * len(written)) == 2 * written
+
+
+def test_avros_json_encoding_needs_its_option(served, name):
+    flowstone, line = served.flowstone, '{"amount":{"bytes":"09"}}'
+    flowstone(f"topics create {name} -p 1")
+    flowstone(f"schemas register {name}-value -", record("P", amount=["null", {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}]))
+    assert "--avro-json" in flowstone.fails(f"produce {name} --encode", 2, line)
+    flowstone(f"produce {name} --encode --avro-json", line)
+    assert flowstone.run(f"consume {name} --from beginning -e --decode").stdout == '{"amount":"123.45"}\n'
+
+
 def test_a_subject_is_registered_checked_compared_and_deleted(served, name, tmp_path):
     flowstone, file = served.flowstone, tmp_path / "order.avsc"
     file.write_text(record("Order", id="long") + "\r\n", encoding="utf-16")
@@ -188,9 +210,9 @@ def test_a_topic_of_another_registry_is_checked_taken_over_and_given_back(tmp_pa
     request.addfinalizer(served.broker.close)
     flowstone, owner = served.flowstone, "configs set --topic _schemas flowstone.registry.owner"
 
-    def line(subject, id_, schema):
-        key = {"keytype": "SCHEMA", "subject": subject, "version": 1, "magic": 1}
-        return json.dumps({"key": key, "value": {"subject": subject, "version": 1, "id": id_, "schema": schema, "deleted": False}}) + "\n"
+    def line(subject, id_, schema, version=1):
+        key = {"keytype": "SCHEMA", "subject": subject, "version": version, "magic": 1}
+        return json.dumps({"key": key, "value": {"subject": subject, "version": version, "id": id_, "schema": schema, "deleted": False}}) + "\n"
 
     def problems(status):
         return {it["check"]: it for it in flowstone("registry check", status=status)["checks"] if it["state"] != "ok"}
@@ -199,8 +221,10 @@ def test_a_topic_of_another_registry_is_checked_taken_over_and_given_back(tmp_pa
     flowstone("topics create _schemas -p 1")
     flowstone("produce _schemas -f json", line("a", 41, '"int"') + line("b", 42, "{"))
     found = problems(1)
-    assert sorted(found) == ["topic config", "unreadable-schema"]
+    assert sorted(found) == ["default-level", "refused-version", "topic config", "unreadable-schema"]
     flowstone(found["topic config"]["advice"].split("`")[1].removeprefix("flowstone "))
+    level = {"key": {"keytype": "CONFIG", "subject": None, "magic": 0}, "value": {"compatibilityLevel": "FULL"}}
+    flowstone("produce _schemas -f json", line("b", 41, '"int"', version=2) + json.dumps(level))
     assert sorted(problems(0)) == ["unreadable-schema"]
     assert flowstone("schemas show a")["id"] == 41
     assert "error 42205" in flowstone.fails("schemas register c -", 4, '"long"')

@@ -48,10 +48,23 @@ impl<'a> Deciding<'a> {
             }
         }
         let schema = &self.parsed(candidate)?.schema;
-        if self.table.configs_of(candidate.subject).flag("validateNewSchemas") != Some(false) {
-            schema.check_new()?;
+        if self.table.configs_of(candidate.subject).flag("validateNewSchemas") != Some(false)
+            && let Err(why) = schema.check_new()
+            && !self.continues_invalid_schema(candidate)?
+        {
+            let why = format!("{why}. The config validateNewSchemas=false accepts such a schema");
+            return Err(ApiError::invalid_schema(why).into());
         }
         Ok(())
+    }
+
+    /// Whether the latest version breaks those rules too. Its producers cannot change their names or defaults.
+    fn continues_invalid_schema(&self, candidate: &Candidate<'_>) -> Step<bool> {
+        let latest = self.table.version(candidate.subject, LATEST);
+        let Some(latest) = latest.filter(|it| it.schema.format == candidate.format) else {
+            return Ok(false);
+        };
+        Ok(self.compile(&latest.schema)?.is_ok_and(|(it, _)| it.check_new().is_err()))
     }
 
     /// The differences to the newest incompatible version. `earlier` has the newest version first.

@@ -120,7 +120,7 @@ impl Deciding<'_> {
 
     /// The records that delete versions permanently, and the settings of a subject that ends with them.
     ///
-    /// The highest ids come first. Compaction removes the versions, and their ids must not be given out again.
+    /// The highest id comes first. Compaction removes the versions, and their ids must not be given out again.
     pub fn purge<'s>(
         &self,
         ending: Option<&str>,

@@ -37,7 +37,7 @@ impl<'a> Deciding<'a> {
         for (subject, version) in self.call.query.page(all, SCHEMAS_LIMIT)? {
             self.step(1)?;
             body.extend((body.len() > 1).then_some(b','));
-            body.extend(self.version_body(subject, version)?);
+            body.extend(self.marked_version_body(subject, version, version.is_deleted)?);
             if body.len() > RESPONSE_BYTES_MAX {
                 let mut error = too_large("The list", RESPONSE_BYTES_MAX);
                 error.message += " Use offset and limit.";
@@ -72,7 +72,7 @@ impl<'a> Deciding<'a> {
         }
         let shows = self.shown();
         let mut holders = Vec::new();
-        for subject in self.find_id(id)?.1.holders(id) {
+        for subject in self.find_id(id)?.0.holders(id) {
             let mut versions = self.versions(subject)?.iter();
             let newest = versions.rfind(|it| it.schema.id == id && shows(it.is_deleted));
             holders.extend(newest.map(|it| Holder { subject, version: it.number }));

@@ -2,13 +2,15 @@
 //!
 //! A text that equals a stored text needs no compilation, so even a stored schema that is invalid is found. Any other text is
 //! compared in its printed form, because another registry may have stored the same schema in another spelling.
+//!
+//! Other registries store only a part of a Protobuf file, above all of a descriptor. So a file also finds the text that they make of it.
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
-use flowstone_formats::{Form, Format, Schema};
+use flowstone_formats::{Form, Format, Rendering, Schema};
 use flowstone_types::AclOperation::Describe;
 
 use crate::body::Posted;
@@ -17,9 +19,11 @@ use crate::decide::{Deciding, Decision, Step, Stop};
 use crate::metadata::{self, Metadata};
 use crate::response::{ApiError, code};
 use crate::settings::METADATA;
-use crate::stored::{LATEST, Reference, StoredSchema};
+use crate::stored::{Author, LATEST, Reference, StoredSchema};
 use crate::subject;
 use crate::table::Version;
+
+const ALL_AUTHORS: [Author; 3] = [Author::Timed, Author::Untimed, Author::Karapace];
 
 /// A posted schema, for one subject.
 pub struct Candidate<'a> {
@@ -36,6 +40,12 @@ impl Candidate<'_> {
     /// Base64 has neither of the characters that end a declaration.
     pub fn is_descriptor(&self) -> bool {
         self.format == Format::Protobuf && !self.text.contains([';', '}'])
+    }
+
+    pub fn with_text<'t>(&'t self, text: &'t str) -> Candidate<'t> {
+        let Self { subject, format, form, .. } = *self;
+        let references = Cow::Borrowed(&*self.references);
+        Candidate { subject, format, text, references, form, parsed: OnceCell::new() }
     }
 }
 
@@ -175,24 +185,66 @@ impl<'a> Deciding<'a> {
                     || inherited.finds(stored, version.number)))
         };
         let versions = self.versions(candidate.subject)?;
-        for likeness in [Likeness::Text, Likeness::Form, Likeness::Meaning] {
-            if likeness == Likeness::Form {
-                self.parsed(candidate)?;
-            }
-            for version in versions.iter().rev().filter(|it| is_chosen(it)) {
-                // Karapace stores JSON with sorted members, and Protobuf's maps before the nested messages. Its clients still
-                // post their own order. Its records have no time.
-                let may_be_sorted = likeness == Likeness::Meaning && version.time().is_none();
-                let needed = if may_be_sorted { Likeness::Normalized } else { likeness };
-                let is_same = self.is_same(candidate, &version.schema, needed)?
-                    || (likeness == Likeness::Meaning
-                        && self.is_resolved(candidate, &version.schema)?);
-                if is_same && has_annotations(version)? {
+        let search = |candidate: &Candidate<'_>,
+                      likeness,
+                      authors: &[Author]|
+         -> Step<Option<&'a Version>> {
+            for version in versions.iter().rev() {
+                if is_chosen(version)
+                    && authors.contains(&version.schema.author)
+                    && self.has_schema(version, candidate, likeness)?
+                    && has_annotations(version)?
+                {
                     return Ok(Some(version));
                 }
             }
+            Ok(None)
+        };
+        if let Some(found) = search(candidate, Likeness::Text, &ALL_AUTHORS)? {
+            return Ok(Some(found));
+        }
+        let parsed = self.parsed(candidate)?;
+        let renderings = if candidate.is_descriptor() {
+            [Some(Rendering::KarapaceDescriptor), Some(Rendering::ConfluentDescriptor)]
+        } else {
+            [Some(Rendering::KarapaceText), None]
+        };
+        let texts =
+            renderings.map(|it| parsed.schema.rendered(it?).filter(|text| !text.is_empty()));
+        let [of_karapace, of_confluent] =
+            texts.each_ref().map(|text| text.as_deref().map(|it| candidate.with_text(it)));
+        // The other registry's own text comes first. Its subject may also have the whole file, from a client that posts text.
+        for (candidate, likeness, authors) in [
+            (of_karapace.as_ref(), Likeness::Form, &[Author::Karapace][..]),
+            (of_confluent.as_ref(), Likeness::Form, &[Author::Untimed]),
+            (Some(candidate), Likeness::Form, &ALL_AUTHORS),
+            (Some(candidate), Likeness::Meaning, &ALL_AUTHORS),
+            (of_confluent.as_ref(), Likeness::Normalized, &ALL_AUTHORS),
+            (of_karapace.as_ref(), Likeness::Normalized, &[Author::Karapace, Author::Untimed]),
+        ] {
+            if let Some(candidate) = candidate
+                && let Some(found) = search(candidate, likeness, authors)?
+            {
+                return Ok(Some(found));
+            }
         }
         Ok(None)
+    }
+
+    fn has_schema(
+        &self,
+        version: &Version,
+        candidate: &Candidate<'_>,
+        likeness: Likeness,
+    ) -> Step<bool> {
+        if likeness != Likeness::Meaning {
+            return self.is_same(candidate, &version.schema, likeness);
+        }
+        // Karapace stores JSON with sorted members, and Protobuf's maps before the nested messages. Its clients still post
+        // their own order. Its records have no time.
+        let needed = if version.time().is_none() { Likeness::Normalized } else { likeness };
+        Ok(self.is_same(candidate, &version.schema, needed)?
+            || self.is_resolved(candidate, &version.schema)?)
     }
 
     /// The metadata of a new version: that of the request, or else of the latest version, between the two of the config.

@@ -11,13 +11,13 @@ use crate::access::Question;
 use crate::decide::{Deciding, Decision, Step, Stop};
 use crate::json::Object;
 use crate::response::{ApiError, code};
-use crate::stored::StoredSchema;
+use crate::stored::{Author, StoredSchema};
 use crate::subject::{self, DEFAULT_CONTEXT};
 use crate::table::{Context, Version};
 
 impl<'a> Deciding<'a> {
     pub fn get_id(&self, id: u32, is_text: bool) -> Step<Decision> {
-        let (name, context, holder) = self.find_id(id)?;
+        let (context, holder) = self.find_id(id)?;
         let schema = &context.schemas[&id];
         // Where another context may get the subject, a newer record may give the id another schema.
         let is_certain = holder.as_ref() == Some(&self.call.subject) || !self.names_bare_subject();
@@ -38,27 +38,26 @@ impl<'a> Deciding<'a> {
             .call
             .query
             .is("fetchMaxId")
-            .then(|| self.table.highest_id(name, self.situation.origin));
+            .then(|| self.table.highest_used_id(self.situation.origin));
         let object = self.schema_members(object, schema)?.with_some("maxId", id_max);
         Ok(if id_max.is_some() { Decision::ok(object.end()) } else { decided(object.end()) })
     }
 
-    /// The context of a readable id with its name, and the call's subject if that has the id.
-    pub fn find_id(&self, id: u32) -> Step<(&'a str, &'a Context, Option<String>)> {
+    /// The context of a readable id, and the call's subject if that has the id.
+    pub fn find_id(&self, id: u32) -> Step<(&'a Context, Option<String>)> {
         let holder =
             self.in_any_context(|it| Ok(self.table.holds(it, id).then(|| it.to_owned())))?;
         let name = subject::context(holder.as_ref().unwrap_or(&self.call.subject));
-        let found =
-            self.table.contexts.get_key_value(name).filter(|(_, it)| it.schemas.contains_key(&id));
+        let found = self.table.contexts.get(name).filter(|it| it.schemas.contains_key(&id));
         let not_found = || ApiError::new(code::SCHEMA_NOT_FOUND, format!("Schema {id} not found"));
-        let (name, context) = found.ok_or_else(not_found)?;
+        let context = found.ok_or_else(not_found)?;
         if !self.may_read_id(context, id)? {
             let message = format!(
                 "The user is not authorized: schema {id} needs Describe on the topic of a subject that has it or refers to it."
             );
             return Err(denied(context, id, ApiError::new(code::FORBIDDEN, message)));
         }
-        Ok((name, context, holder))
+        Ok((context, holder))
     }
 
     pub fn get_guid(&self, guid: u128) -> Step<Decision> {
@@ -182,11 +181,24 @@ impl<'a> Deciding<'a> {
     }
 
     pub fn version_body(&self, subject: &str, version: &Version) -> Step<Vec<u8>> {
+        self.marked_version_body(subject, version, false)
+    }
+
+    /// With `marks_deletion`, an older client too gets the member `deleted`.
+    pub fn marked_version_body(
+        &self,
+        subject: &str,
+        version: &Version,
+        marks_deletion: bool,
+    ) -> Step<Vec<u8>> {
         let head = Object::new().with("subject", subject).with("version", &version.number);
         let mut object =
             self.schema_members(head.with("id", &version.schema.id), &version.schema)?;
         if self.call.accepts_unknown_properties {
-            object = object.with_some("ts", version.time()).with("deleted", &version.is_deleted);
+            object = object.with_some("ts", version.time());
+        }
+        if self.call.accepts_unknown_properties || marks_deletion {
+            object = object.with("deleted", &version.is_deleted);
         }
         Ok(object.end())
     }
@@ -208,7 +220,12 @@ impl<'a> Deciding<'a> {
         let form = self.call.query.get("format").unwrap_or_default().to_ascii_lowercase();
         match (&*form, schema.format) {
             ("serialized", Format::Protobuf) => {
-                Ok(self.compile(schema)??.0.serialized().expect("Protobuf has this form").into())
+                let compiled = self.compile(schema)??.0;
+                let serialized = match schema.author {
+                    Author::Timed => compiled.serialized(),
+                    Author::Karapace | Author::Untimed => compiled.serialized_with_unmarked_maps(),
+                };
+                Ok(serialized.expect("Protobuf has this form").into())
             }
             ("resolved", Format::Avro) if schema.references.is_empty() => Ok(schema.text().into()),
             ("resolved", Format::Avro) => {

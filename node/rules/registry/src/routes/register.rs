@@ -3,20 +3,20 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use flowstone_formats::{Form, Format};
+use flowstone_formats::{Form, Format, Rendering};
 use flowstone_types::AclOperation::{AlterConfigs, Describe, Write};
 
 use super::lookup::{Candidate, Likeness};
 use crate::body::{Posted, too_large};
 use crate::decide::{Change, Deciding, Decision, Step};
 use crate::json::Object;
-use crate::limits::{CONTEXTS_MAX, IMPORTED_MAX, NUMBER_MAX, SETTING_BYTES_MAX, SIMILAR_MAX};
+use crate::limits::{IMPORTED_MAX, NUMBER_MAX, SETTING_BYTES_MAX, SIMILAR_MAX};
 use crate::metadata::{self, Metadata};
 use crate::outline::outline;
 use crate::record::{self, Key, Record};
 use crate::response::{ApiError, code};
 use crate::settings::{Mode, RULE_SETS, context_scope, is_turned_on};
-use crate::stored::{LATEST, StoredSchema};
+use crate::stored::{Author, LATEST, StoredSchema};
 use crate::subject::{self, DEFAULT_CONTEXT};
 use crate::table::Version;
 
@@ -74,11 +74,11 @@ impl Deciding<'_> {
             self.evolved(&candidate, posted, may_read)?
         };
         let id = schema.id;
-        let time_ms = self.situation.now_ms;
+        let time_ms = if schema.author == Author::Karapace { 0 } else { self.situation.now_ms };
         let version =
             Version { number, is_deleted: false, schema, offset: 0, time_ms, unused: None };
         let change = Change { version: Some(number), id: Some(id), ..self.change(Write) };
-        self.write(respond(&version)?, self.records_for(version)?, change)
+        self.write(respond(&version)?, self.records_for(version), change)
     }
 
     /// A rule may encrypt fields, so a version without the rules of its predecessors would expose them.
@@ -144,12 +144,27 @@ impl Deciding<'_> {
             let properties = &mut metadata.get_or_insert_default().properties;
             properties.insert(metadata::VERSION.to_owned(), number.to_string());
         }
+        // Karapace finds a schema only in its own spelling. Its subjects keep that spelling, so that the way back stays open.
+        let follows_karapace = candidate.format == Format::Protobuf
+            && self
+                .table
+                .version(subject, LATEST)
+                .is_some_and(|it| it.schema.author == Author::Karapace);
+        let schema = &self.parsed(candidate)?.schema;
+        let rendered = (follows_karapace && candidate.is_descriptor())
+            .then(|| schema.rendered(Rendering::KarapaceDescriptor));
+        let rendered = rendered.flatten().filter(|text| !text.is_empty());
+        let rendered = rendered.as_deref().map(|text| candidate.with_text(text));
+        let candidate = rendered.as_ref().unwrap_or(candidate);
         let mut new = stored(candidate, &self.parsed(candidate)?.text, metadata.as_ref())?;
-        if let Some(equal) = self.equal_schema(candidate, &new, metadata.as_ref())? {
+        if rendered.is_some() {
+            new.author = Author::Karapace;
+        }
+        let likeness = if follows_karapace { Likeness::Form } else { Likeness::Meaning };
+        if let Some(equal) = self.equal_schema(candidate, likeness, &new, metadata.as_ref())? {
             return Ok((number, equal));
         }
-        let highest_id = self.table.highest_id(subject::context(subject), self.situation.origin);
-        new.id = following(highest_id, "id")?;
+        new.id = following(self.table.highest_used_id(self.situation.origin), "id")?;
         Ok((number, Arc::new(new)))
     }
 
@@ -157,6 +172,7 @@ impl Deciding<'_> {
     fn equal_schema(
         &self,
         candidate: &Candidate<'_>,
+        likeness: Likeness,
         new: &StoredSchema,
         metadata: Option<&Metadata>,
     ) -> Step<Option<Arc<StoredSchema>>> {
@@ -177,7 +193,8 @@ impl Deciding<'_> {
             .rev()
             .map(|it| &context.schemas[&it.schema.id]);
         for it in own.chain(context.with_guid(new.guid)).chain(similar) {
-            if self.is_same(candidate, it, Likeness::Meaning)?
+            if (new.author != Author::Karapace || it.author == Author::Karapace)
+                && self.is_same(candidate, it, likeness)?
                 && it.rules().is_none()
                 && it.metadata().as_ref() == metadata
             {
@@ -232,7 +249,7 @@ impl Deciding<'_> {
             return Err(ApiError::not_permitted(message).into());
         }
         // Records of any topic may name an id that is gone. So the permissions of one subject cannot give it a new meaning.
-        if id <= self.table.highest_id(context, self.situation.origin)
+        if id <= self.table.highest_used_id(self.situation.origin)
             && self.table.mode_of(&context_scope(subject)) != Mode::Import
         {
             self.require(AlterConfigs, "")?;
@@ -258,7 +275,7 @@ impl Deciding<'_> {
         }
     }
 
-    fn records_for(&self, mut version: Version) -> Step<Vec<Record>> {
+    fn records_for(&self, mut version: Version) -> Vec<Record> {
         let subject = &*self.call.subject;
         let origin = self.situation.origin;
         let mut records = Vec::new();
@@ -268,11 +285,6 @@ impl Deciding<'_> {
         let name = subject::context(subject);
         let context = self.table.contexts.get(name);
         if name != DEFAULT_CONTEXT && !context.is_some_and(|it| it.is_declared) {
-            if context.is_none() && self.table.contexts.len() >= CONTEXTS_MAX {
-                let message =
-                    format!("The registry has {CONTEXTS_MAX} contexts, and takes no more.");
-                return Err(ApiError::new(code::TOO_LARGE, message).into());
-            }
             records.push(record::context(name));
         }
 
@@ -304,7 +316,7 @@ impl Deciding<'_> {
         {
             records.push(record::config(subject, (**config).clone()));
         }
-        Ok(records)
+        records
     }
 }
 

@@ -24,6 +24,7 @@ pub struct Table {
     pub(crate) configs: OrdMap<Arc<str>, Arc<Config>>,
     pub(crate) modes: OrdMap<Arc<str>, Mode>,
     pub(crate) used_ids: Option<Arc<UsedIds>>,
+    pub(crate) highest_id: u32,
     /// The offsets of the records that replay passed over, by the MD5 of their key.
     pub(crate) skipped: OrdMap<[u8; 16], (i64, Skip)>,
     /// Keys that still have a value in the log, although no entry shows it: other spellings, and versions that CLEAR_SUBJECT removed.
@@ -71,8 +72,6 @@ pub struct Context {
     holders: OrdMap<(u32, Arc<str>), u32>,
     /// The ids to which another registry gave several schemas. The oldest record wins, as in Confluent's registry.
     pub duplicates: OrdSet<u32>,
-    /// Also of schemas that are gone.
-    pub highest_id: u32,
     /// Whether it has a CONTEXT record.
     pub is_declared: bool,
 }

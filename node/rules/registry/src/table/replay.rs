@@ -5,7 +5,6 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::{Context, Table, Version, Versions, first_half};
-use crate::limits::NUMBER_MAX;
 use crate::outline::outline;
 use crate::record::{self, Key, Skip};
 use crate::settings::Config;
@@ -49,7 +48,7 @@ impl Table {
                 let id = version
                     .as_ref()
                     .map_or_else(|_| record::read_id(value), |it| Some(it.schema.id));
-                self.raise_highest_id(subject::context(subject), id.unwrap_or(0));
+                self.highest_id = self.highest_id.max(id.unwrap_or(0));
                 self.put(subject, version?);
             }
             (Key::Schema(subject, number), None) => self.remove(subject, *number),
@@ -82,9 +81,7 @@ impl Table {
             }
             (Key::Noop, Some(value)) => {
                 if let Some(used) = record::read_used_ids(value) {
-                    for (context, id) in &used.highest_ids {
-                        self.raise_highest_id(context, NUMBER_MAX.min(*id));
-                    }
+                    self.highest_id = self.highest_id.max(used.highest());
                     self.used_ids = Some(Arc::new(used));
                 }
                 return Ok(());
@@ -116,16 +113,11 @@ impl Table {
         self.contexts.get_mut(name).expect("it was just inserted")
     }
 
-    fn raise_highest_id(&mut self, context: &str, id: u32) {
-        let context = self.context_mut(context);
-        context.highest_id = context.highest_id.max(id);
-    }
-
     fn put(&mut self, subject: &Arc<str>, mut version: Version) {
         let id = version.schema.id;
         let number = version.number;
         // A rewrite keeps its schema, so that the compiled schema stays valid.
-        let known = self.context_of(subject).schemas.get(&id).cloned();
+        let known = self.context_mut(subject::context(subject)).schemas.get(&id).cloned();
         if let Some(known) = known.filter(|it| it.is_copy_of(&version.schema)) {
             version.schema = known;
         }

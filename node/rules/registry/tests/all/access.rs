@@ -64,7 +64,7 @@ fn a_reader_sees_its_subjects_and_what_they_refer_to() {
         GET /schemas/ids/1/subjects => []
         GET /schemas/ids/4?subject=orders-value => error 40301
         GET /schemas/ids/4/versions => error 40301
-        GET /schemas/ids/1?subject=:.x: => error 40301
+        GET /schemas/ids/5?subject=:.x: => error 40301
         GET /subjects/base/versions/latest => error 40301
         GET /subjects/base/versions/2 => error 40301
         GET /subjects/secret-value/versions/1 => error 40301
@@ -103,7 +103,7 @@ fn a_reference_does_not_open_a_hidden_schema() {
             }
         }
     }
-    assert_eq!(it.register("orders-key", &referring("Key", &[("Base", "base", 1)])), 5);
+    assert_eq!(it.register("orders-key", &referring("Key", &[("Base", "base", 1)])), 6);
 }
 
 #[test]

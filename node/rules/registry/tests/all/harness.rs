@@ -36,7 +36,7 @@ impl Registry {
             table: Table::default(),
             compiled: Compiled::new(64 << 20),
             writer: Writer::Owner,
-            origin: TopicOrigin { identity: 1, is_copy: false },
+            origin: TopicOrigin { identity: 1, is_copy: false, highest_id: 0 },
             memory_bytes_max: 256 << 20,
             permissions: None,
             accepts_unknown_properties: false,

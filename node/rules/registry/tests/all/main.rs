@@ -6,6 +6,7 @@ mod random;
 mod records;
 mod routes;
 mod scale;
+mod takeover;
 mod validation;
 
 #[global_allocator]

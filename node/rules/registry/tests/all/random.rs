@@ -82,8 +82,7 @@ fn any_compaction_replays_to_the_same_answers_and_no_id_is_given_twice() {
             writes += it.batches;
             if let Some(id) = response["id"].as_u64() {
                 let subject = response["subject"].as_str().unwrap();
-                let first =
-                    given.entry((subject.starts_with(':'), id)).or_insert(response["guid"].clone());
+                let first = given.entry(id).or_insert(response["guid"].clone());
                 assert_eq!(*first, response["guid"], "seed {seed}");
                 let served = it.ask(&format!("GET /schemas/ids/{id}?subject={subject}"));
                 assert_eq!(served["schema"], response["schema"], "seed {seed}");

@@ -33,7 +33,7 @@ fn records_have_confluents_format() {
 {"keytype":"CONFIG","subject":null,"magic":0} {"compatibilityLevel":"NONE"}
 {"keytype":"MODE","subject":"s","magic":0} {"subject":"s","mode":"READONLY"}
 {"keytype":"DELETE_SUBJECT","subject":":.x:s","magic":0} {"subject":":.x:s","version":1}
-{"keytype":"NOOP", "magic":0} {"flowstone":{"identity":1,"floor":0,"highestIds":{".x":1}}}
+{"keytype":"NOOP", "magic":0} {"flowstone":{"identity":1,"floor":1,"highestIds":{}}}
 {"keytype":"SCHEMA","subject":":.x:s","version":1,"magic":1} -"#;
     assert_eq!(lines.collect::<String>(), expected);
 
@@ -63,12 +63,12 @@ fn a_copy_skips_the_ids_that_it_may_have_lost() {
     source.register("s", &avro("a"));
     let next_ids = |source: &Registry, identity| {
         let mut copy = source.fully_compacted();
-        copy.origin = TopicOrigin { identity, is_copy: true };
+        copy.origin = TopicOrigin { identity, is_copy: true, highest_id: 0 };
         let first = copy.register("t", &avro("b")).as_u64().unwrap();
         let mut copy = copy.fully_compacted();
         assert_eq!(copy.register("u", &avro("c")), first + 1);
         assert_eq!(copy.register("v", &avro("a")), 1);
-        assert_eq!(copy.register(":.lost:s", &avro("c")), first);
+        assert_eq!(copy.register(":.lost:s", &avro("c")), first + 2);
         first
     };
     let one = next_ids(&source, 2);
@@ -79,6 +79,32 @@ fn a_copy_skips_the_ids_that_it_may_have_lost() {
     foreign.store("s", 1, 1, &text("a"), json!({}));
     assert_eq!(next_ids(&foreign, 2), one);
     assert_eq!(foreign.register("t", &avro("b")), 2);
+}
+
+#[test]
+fn a_table_that_lacks_an_id_of_its_cluster_skips_ahead() {
+    let mut whole = Registry::new();
+    let ids = ["a", "b", "c"].map(|name| whole.register(name, &avro(name)));
+    assert_eq!(ids, [1, 2, 3]);
+    // The topic keeps its identity when it loses all records, or the newest ones.
+    for kept in [0, 2, whole.log.len()] {
+        let mut it = Registry::new();
+        for (_, key, value) in whole.log[..kept].iter().cloned() {
+            it.append(key, value);
+        }
+        it.origin.highest_id = 3;
+        let first = it.register("d", &avro("d")).as_u64().unwrap();
+        assert!(if kept == whole.log.len() { first == 4 } else { first > 1_000_003 }, "{first}");
+        assert_eq!(it.register(":.x:e", &avro("e")), first + 1);
+    }
+}
+
+#[test]
+fn the_highest_ids_by_context_are_read() {
+    let mut it = Registry::new();
+    let value = r#"{"flowstone":{"identity":1,"floor":0,"highestIds":{".":3,".x":9}}}"#;
+    append(&mut it, r#"{"keytype":"NOOP", "magic":0}"#, value);
+    assert_eq!(it.register("s", &avro("a")), 10);
 }
 
 #[test]

@@ -272,9 +272,11 @@ fn references_are_resolved_served_and_protected() {
 }
 
 #[test]
-fn each_context_has_its_own_ids() {
+fn each_context_has_its_own_schemas_and_no_new_id_is_in_two() {
     let mut it = Registry::new();
     assert_eq!(it.register(":.:s", &avro("a")), 1);
+    // Other registries count the ids of each context from 1.
+    it.store(":.x:t", 1, 1, referring("Base", &[])["schema"].as_str().unwrap(), json!({}));
     assert_eq!(it.with("POST /contexts/x/subjects/t/versions", &referring("Base", &[]))["id"], 1);
     assert_eq!(it.register(":.x:u", &referring("Top", &[("Base", "t", 1)])), 2);
     assert_eq!(it.ask("GET /schemas/ids/1"), avro("a"));
@@ -312,6 +314,7 @@ fn each_context_has_its_own_ids() {
         "#,
     );
     assert_eq!(it.fully_compacted().register(":.x:t", &avro("a")), 3);
+    assert_eq!([it.register(":.y:s", &avro("b")), it.register("v", &avro("c"))], [3, 4]);
 }
 
 #[test]

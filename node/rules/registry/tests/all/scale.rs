@@ -1,7 +1,7 @@
 //! Large tables, long subjects and many references.
 
 use flowstone_registry::Table;
-use flowstone_registry::limits::{CONTEXTS_MAX, REFERENCE_DEPTH_MAX, REFERENCES_MAX};
+use flowstone_registry::limits::{REFERENCE_DEPTH_MAX, REFERENCES_MAX};
 use serde_json::json;
 
 use crate::harness::{Registry, avro, referring, text};
@@ -93,12 +93,12 @@ fn diamonds_are_linear_and_chains_have_a_limit() {
 }
 
 #[test]
-fn the_highest_ids_of_all_contexts_fit_into_a_batch() {
+fn many_contexts_leave_room_for_another() {
     let mut it = Registry::new();
     let subject = |number: usize| format!(":.{}{number:04}:s", "\"".repeat(123));
-    for number in 0..CONTEXTS_MAX {
+    for number in 0..5000 {
         it.store(&subject(number), 1, 1_000_000_000, "\"int\"", json!({"deleted": true}));
     }
-    assert_eq!(it.register(":.more:s", &avro("a")), "error 42209");
+    assert_eq!(it.register(":.more:s", &avro("a")), 1_000_000_001);
     assert_eq!(it.ask(&format!("DELETE /subjects/{}?permanent=true", subject(0))), json!([1]));
 }

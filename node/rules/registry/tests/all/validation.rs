@@ -13,6 +13,8 @@ use serde_json::json;
 const ORDER: &str =
     r#"{"type":"record","name":"a.Order","fields":[{"name":"note","type":"string"}]}"#;
 const PROTO: &str = r#"syntax = "proto3"; package p; message A {} message B { string note = 1; }"#;
+const RANGES: &str =
+    r#"{"items":{"oneOf":[{"maximum":-3},{"maximum":-2},{"maximum":-1},{"minimum":0}]}}"#;
 
 const GOOD: &[u8] = b"\0\0\0\0\x01\x04ok";
 const NOT_UTF_8: &[u8] = b"\0\0\0\0\x01\x0esecret\xff";
@@ -37,6 +39,7 @@ fn schemas() -> Schemas {
         ("t-key", 2, "AVRO", r#""string""#),
         ("a.Order", 1, "AVRO", ORDER),
         ("t-p.B", 3, "PROTOBUF", PROTO),
+        ("json-value", 4, "JSON", RANGES),
     ]) {
         let key = json!({"keytype": "SCHEMA", "subject": subject, "version": 1, "magic": 1});
         let value = json!({"subject": subject, "version": 1, "id": id, "schemaType": format, "schema": text});
@@ -55,7 +58,7 @@ fn batch(codec: Codec, values: &[&[u8]]) -> Bytes {
 
 fn faults(validation: Validation, batch: Bytes) -> Faults {
     let mut check = BatchCheck::new("t".into(), validation, batch);
-    assert_eq!(check.run(&schemas(), Place::Thread, || false), Ok(()));
+    assert_eq!(check.run(&schemas(), Place::THREAD, || false), Ok(()));
     check.into_faults()
 }
 
@@ -127,9 +130,9 @@ fn a_check_continues_where_it_stopped_and_counts_each_fault_once() {
     let mut check = BatchCheck::new("t".into(), REPORT, batch(Codec::Lz4, &values));
     let old = Schemas { is_current: false, ..schemas() };
     assert_eq!(check.run(&old, Place::Shard, || false), Err(Stop::Uncompiled));
-    assert_eq!(check.run(&old, Place::Thread, || true), Err(Stop::OutOfTime));
+    assert_eq!(check.run(&old, Place::THREAD, || true), Err(Stop::OutOfTime));
     assert_eq!(check.run(&old, Place::Shard, || false), Err(Stop::Large));
-    assert_eq!(check.run(&old, Place::Thread, || false), Err(Stop::UnknownSchema));
+    assert_eq!(check.run(&old, Place::THREAD, || false), Err(Stop::UnknownSchema));
     let current = Schemas { is_current: true, ..old };
     assert_eq!(check.run(&current, Place::Shard, || true), Err(Stop::Large));
     assert_eq!(check.run(&current, Place::Shard, || true), Ok(()));
@@ -146,4 +149,32 @@ fn a_shard_leaves_a_batch_that_inflates_far_to_a_thread() {
 fn a_refusal_lists_a_limited_number_of_records() {
     assert_eq!(verdict(ID, &[&b"plain"[..]; 500]).1.len(), RECORD_ERRORS_MAX);
     assert_eq!(verdict(REPORT, &[&b"plain"[..]; 500]).0, 500);
+}
+
+/// The place in which the check of one JSON value ends, and its fault.
+fn last_place(json: &str, alone_bytes: usize) -> (Place, Option<String>) {
+    let value = [b"\0\0\0\0\x04", json.as_bytes()].concat();
+    let mut check = BatchCheck::new("json".into(), REPORT, batch(Codec::Zstd, &[&value]));
+    let mut place = Place::THREAD;
+    while let Err(stop) = check.run(&schemas(), place, || false) {
+        assert_eq!(stop, Stop::Large);
+        place = place.next(alone_bytes);
+    }
+    (place, check.into_faults().reported)
+}
+
+#[test]
+fn a_value_gets_the_first_place_that_has_its_memory_and_its_steps() {
+    const ALONE_BYTES: usize = 64 << 20;
+    let numbers = |count: usize| format!("[{}0]", "0,".repeat(count));
+    let text = |bytes: usize| format!("\"{}\"", ",".repeat(bytes));
+    let larger = Place::THREAD.next(ALONE_BYTES);
+    let alone = Place::Alone(ALONE_BYTES);
+    assert_eq!(last_place(&numbers(10_000), ALONE_BYTES), (Place::THREAD, None));
+    assert_eq!(last_place(&text(1 << 20), ALONE_BYTES), (Place::THREAD, None));
+    assert_eq!(last_place(&numbers(100_000), ALONE_BYTES), (larger, None));
+    assert_eq!(last_place(&numbers(1 << 19), ALONE_BYTES), (alone, None));
+    let (place, fault) = last_place(&numbers(2 << 20), ALONE_BYTES);
+    assert!(place == alone && fault.unwrap().ends_with("raise flowstone.memory.bytes"));
+    assert!(last_place(&text(40 << 20), ALONE_BYTES).1.unwrap().contains("cannot be read"));
 }
