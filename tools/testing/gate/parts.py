@@ -236,9 +236,9 @@ def instructions(run: Run) -> None:
 
 
 def clients(run: Run) -> None:
-    run.step(setup("kcat", "kerberos", "chromium", "jars", "python", "node", "go", "seaweedfs", "minio"))
+    run.step(setup("kcat", "kerberos", "chromium", "jars", "python", "node", "go", "seaweedfs", "minio", *(["takeover"] if os.environ.get("KARAPACE") else [])))
     run.step(PROGRAMS)
-    run.steps("Real clients, TLS, authentication and ACLs", by_file(slow(), "python", "security", "kcat", "node", "go"), CPUS)
+    run.steps("Real clients, TLS, authentication and ACLs", by_file(slow(), "python", "security", "kcat", "node", "go", "takeover"), CPUS)
 
 
 def kafka(run: Run) -> None:
