@@ -51,6 +51,7 @@ def test_another_topic_does_not_wait_for_slow_checks(new_broker: Callable[..., B
     """Each check takes hundreds of millions of steps."""
     broker = start(new_broker, {"items": {"anyOf": [*({"maximum": -it} for it in range(2000)), True]}})
     outcomes: list[str | None] = []
+    assert send(broker, "checked", numbers(1), outcomes).flush(HANG_SECONDS) == 0  # Compiles the schema.
     idle_seconds = broker.cpu_seconds()
     slow = [send(broker, "checked", numbers(100_000), outcomes, "none") for _ in range(12)]
     until(lambda: broker.cpu_seconds() > idle_seconds + 1, what="the checks")
@@ -58,4 +59,4 @@ def test_another_topic_does_not_wait_for_slow_checks(new_broker: Callable[..., B
     for producer in slow:
         producer.poll(0.1)
     broker.kill()
-    assert outcomes == [None]
+    assert outcomes == [None, None]

@@ -191,7 +191,7 @@ impl<'a> Deciding<'a> {
          -> Step<Option<&'a Version>> {
             for version in versions.iter().rev() {
                 if is_chosen(version)
-                    && authors.contains(&version.schema.author)
+                    && authors.contains(&author_of(version))
                     && self.has_schema(version, candidate, likeness)?
                     && has_annotations(version)?
                 {
@@ -326,6 +326,11 @@ impl<'a> Deciding<'a> {
             || (candidate.references.len() == stored.len()
                 && keys(&candidate.references) == keys(stored))
     }
+}
+
+/// Versions with one id share their schema, which has the author of the first.
+fn author_of(version: &Version) -> Author {
+    if version.time().is_some() { Author::Timed } else { version.schema.author }
 }
 
 fn hash(text: &str) -> u32 {
