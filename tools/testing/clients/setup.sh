@@ -64,7 +64,10 @@ declare_packages() {
         want openjdk-17-jdk-headless "Kafka's own tools" javac -version
         want maven "fetches Kafka by name from Maven Central" mvn --version ;;
       applications) want postgresql "the database that Debezium reads" compgen -G '/usr/lib/postgresql/*/bin/initdb' ;;
-      python) want python3-venv "Python clients, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
+      python)
+        want python3-venv "Python clients, in a virtual environment" python3 -c 'import venv, ensurepip'
+        want curl "the manual's procedure for lost schemas" curl --version
+        want jq "the manual's procedure for lost schemas" jq --version ;;
       librdkafka)
         want build-essential "builds librdkafka's test suite" c++ --version
         want libssl-dev "TLS and SCRAM in librdkafka's test suite" test -e /usr/include/openssl/ssl.h

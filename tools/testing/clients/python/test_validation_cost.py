@@ -48,14 +48,14 @@ def test_a_huge_value_is_refused_within_the_memory_of_the_node(new_broker: Calla
 
 
 def test_another_topic_does_not_wait_for_slow_checks(new_broker: Callable[..., Broker]) -> None:
-    """Each check takes hundreds of millions of steps."""
+    """Each check takes hundreds of millions of steps. The other batch is too large to be decompressed on a shard."""
     broker = start(new_broker, {"items": {"anyOf": [*({"maximum": -it} for it in range(2000)), True]}})
     outcomes: list[str | None] = []
     assert send(broker, "checked", numbers(1), outcomes).flush(HANG_SECONDS) == 0  # Compiles the schema.
     idle_seconds = broker.cpu_seconds()
     slow = [send(broker, "checked", numbers(100_000), outcomes, "none") for _ in range(12)]
     until(lambda: broker.cpu_seconds() > idle_seconds + 1, what="the checks")
-    assert send(broker, "other", b"x" * 900_000, outcomes, "gzip").flush(HANG_SECONDS) == 0
+    assert send(broker, "other", b"x" * 4_000_000, outcomes, "gzip").flush(HANG_SECONDS) == 0
     for producer in slow:
         producer.poll(0.1)
     broker.kill()
