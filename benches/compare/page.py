@@ -119,7 +119,7 @@ def card(title: str, ours: Result, theirs: Result, figures: Sequence[Figure]) ->
         lines.append(f"<b>{factors('cpu', 100, '.0f', ' %')}</b>of Kafka's CPU time")
     lines += [f"<b>{our:.1f} s</b>gap after a kill; Kafka: {their:.1f} s" for our, their in pairs("kill")]
     told = "".join(f"<p>{line}</p>" for line in lines)
-    return f'<div class="card"><h3>{title}</h3><small>{escape(ours.name)}, over all client settings</small>{told}</div>'
+    return f'<div class="card"><h3>{title}</h3><small>{escape(ours.name)}, over the settings below</small>{told}</div>'
 
 
 def score_table(results: Sequence[Result], figures: Sequence[Figure]) -> str:
