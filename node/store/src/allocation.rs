@@ -66,7 +66,7 @@ impl Inner {
         if !created {
             let create = async || {
                 self.shard.file(self, base, true).await?;
-                self.keep_names().await
+                self.keep_segment_name().await
             };
             if self.is_apart() {
                 dir.with_most_of_reserve(create).await?;

@@ -66,7 +66,7 @@ impl Shard {
         self.indexes.borrow().weight() + self.active_indexes.get()
     }
 
-    /// A segment's file, open for reading and writing; made if `create`.
+    /// A segment's file, open for reading and writing in the log's present way; made if `create`.
     pub async fn file(
         &self,
         log: &Inner,
@@ -74,16 +74,12 @@ impl Shard {
         create: bool,
     ) -> Result<File, StorageError> {
         let key = (log.id, base);
-        if let Some(file) = self.files.borrow_mut().get(key) {
+        let direct = self.config.direct_io && !log.state.borrow().page_cache.is_used;
+        if let Some(file) = self.files.borrow_mut().get(key).filter(|it| it.is_direct() == direct) {
             return Ok(file.clone());
         }
         let path = log.log_path(base);
-        let options = OpenOptions {
-            create,
-            write: true,
-            direct: self.config.direct_io,
-            ..OpenOptions::default()
-        };
+        let options = OpenOptions { create, write: true, direct, ..OpenOptions::default() };
         let until = now().after(FILES_PATIENCE);
         let file = loop {
             match File::open(&path, options).await {

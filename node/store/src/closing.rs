@@ -109,7 +109,7 @@ impl Inner {
             let waiting = std::mem::take(&mut state.room_waiting);
             state.health = Health::Closed;
             state.pending.clear();
-            self.disk().room.give(waiting);
+            self.room(&state).give(waiting);
         }
         self.tasks.notify(); // Whoever waits for its next write gives up.
         let _closing = self.tasks.begin(Activity::Close).await;
@@ -144,6 +144,7 @@ impl Inner {
         let store = async {
             result?;
             self.write().await?;
+            self.flush_ended().await?;
             self.store_sealed_at_last().await?;
             self.dir_failure().map_or(Ok(()), Err)?;
             self.store_active().await

@@ -8,10 +8,12 @@
 //! segments writes each log to its segment, all in one submission, so that the kernel merges their flushes. `flowstone_log::groups`
 //! decides how many groups are in flight. On a slow drive, a log may be in several of them.
 //! A log whose file is not ready joins a later group (`preparation.rs`, `early.rs`).
+//! Logs with a weaker durability have a lane of their own (`cached.rs`), so they never wait for a flush of another log.
 //!
 //! Invariants: a batch is reported durable only when it and all earlier batches of its log meet the log's durability mode. A
 //! failed write or flush takes its log directory offline.
 
+mod cached;
 mod early;
 mod group;
 mod preparation;
@@ -45,6 +47,9 @@ const FAST_GROUPS: usize = 3;
 /// How many logs may create files, or allocate space, at once. Group commits need the rest of the
 /// kernel's workers.
 const PREPARED_AT_ONCE: usize = 48;
+/// How many logs in the page cache may flush at once. A stalled drive holds all those flushes, and new segments need
+/// the rest of the shard's operations on it.
+const FLUSHED_AT_ONCE: usize = 32;
 /// How long until a write that found no space is tried again.
 const FULL_RETRY: Duration = Duration::from_millis(500);
 
@@ -53,10 +58,13 @@ pub struct Committer {
     pub journal: Rc<Journal>,
     /// Limits how many logs allocate space ahead at once.
     pub allocating: Semaphore,
+    /// Limits how many logs in the page cache flush at once.
+    pub flushing: Semaphore,
     preparations: Preparations,
     routing: RefCell<Routing>,
     to_journal: Queue,
     to_segments: Queue,
+    to_page_cache: Queue,
     full: RefCell<Vec<Rc<Inner>>>,
     /// When the logs in `full`, which have found no disk space, are tried again, however busy the
     /// other logs are.
@@ -120,6 +128,8 @@ pub struct CommitStats {
     pub journaled: u64,
     /// Bytes of batches that went to the journal, and so are written twice.
     pub journaled_bytes: u64,
+    /// Bytes of batches that went to the page cache.
+    pub cached_bytes: u64,
     /// Medium-sized writes that went to their segments because the disk was under load.
     pub diverted: u64,
     /// Groups that began while another group of their log directory was under way.
@@ -142,6 +152,7 @@ impl std::ops::AddAssign for CommitStats {
         self.bytes += other.bytes;
         self.journaled += other.journaled;
         self.journaled_bytes += other.journaled_bytes;
+        self.cached_bytes += other.cached_bytes;
         self.diverted += other.diverted;
         self.overlapped += other.overlapped;
         self.switches += other.switches;
@@ -158,10 +169,12 @@ impl Committer {
         let committer = Rc::new(Self {
             journal,
             allocating: Semaphore::new(at_once),
+            flushing: Semaphore::new(at_once.min(FLUSHED_AT_ONCE)),
             preparations: Preparations::new(at_once),
             routing: RefCell::new(Routing::new(config.routing)),
             to_journal: Queue::default(),
             to_segments: Queue::default(),
+            to_page_cache: Queue::default(),
             full: RefCell::default(),
             retry_at: Cell::new(Instant::NEVER),
             stopped: Cell::new(false),
@@ -174,6 +187,7 @@ impl Committer {
             spawn(committer.clone().run_journal_lane());
             spawn(committer.clone().run_segments_lane());
         }
+        spawn(committer.clone().run_cached_lane());
         committer
     }
 
@@ -196,7 +210,8 @@ impl Committer {
 
     /// Takes `log` out of its queues.
     pub fn forget(&self, log: &Inner) {
-        for queue in [&self.to_journal.logs, &self.to_segments.logs, &self.full] {
+        let routes = [&self.to_journal, &self.to_segments, &self.to_page_cache];
+        for queue in routes.map(|it| &it.logs).into_iter().chain([&self.full]) {
             queue.borrow_mut().retain(|queued| queued.id != log.id);
         }
         log.state.borrow_mut().group.is_queued = false;
@@ -207,6 +222,12 @@ impl Committer {
         self.stopped.set(true);
         self.to_journal.wake_lanes();
         self.to_segments.wake_lanes();
+        self.to_page_cache.wake_lanes();
+    }
+
+    /// Counts a flush that is no part of a group.
+    pub fn count_flush(&self) {
+        self.stats.borrow_mut().flushes += 1;
     }
 
     /// The committer's counters since its start.
@@ -224,6 +245,9 @@ impl Committer {
     /// groups that it is in. The log is queued again afterwards.
     fn route(&self, log: &Inner, state: &State) -> Option<Route> {
         let is_free = log.tasks.may_begin(Activity::Commit);
+        if state.page_cache.is_used {
+            return is_free.then_some(Route::PageCache);
+        }
         let may_join = || {
             !state.pending.is_empty() && state.uses_journal() && !log.tasks.has(Activity::Suspend)
         };
@@ -246,6 +270,8 @@ impl Committer {
     fn route_of(&self, state: &State, bytes: u64, unwritten_bytes: u64) -> Route {
         if self.journal.is_enabled() && state.uses_journal() {
             self.routing.borrow().route(bytes, unwritten_bytes)
+        } else if state.page_cache.is_used {
+            Route::PageCache
         } else {
             Route::Segments
         }
@@ -255,6 +281,7 @@ impl Committer {
         match route {
             Route::Journal => &self.to_journal,
             Route::Segments => &self.to_segments,
+            Route::PageCache => &self.to_page_cache,
         }
     }
 
@@ -361,12 +388,18 @@ impl Committer {
         let bytes = lane.members.iter().filter_map(|it| it.run.as_ref()).map(Run::len).sum();
         // The drive's I/O scheduling is not told of the metadata log's commits. They happen twice a
         // second even on an idle node, and must not slow down consumers that read from disk.
-        let _committing = (!log.is_apart()).then(|| shard.config.dirs[at].drive().commit(bytes));
+        // A write to the page cache does not wait behind those reads either.
+        let is_scheduled = !log.is_apart() && route != Route::PageCache;
+        let _committing = is_scheduled.then(|| shard.config.dirs[at].drive().commit(bytes));
         let groups_max = if others < FAST_GROUPS { FAST_GROUPS } else { 2 * GROUPS_MAX };
         let files_at_once = shard.config.open_files_max.div_ceil(groups_max);
         match route {
             Route::Journal => self.through_journal(lane, files_at_once).await,
             Route::Segments => self.in_segments(&mut lane.members, files_at_once).await,
+            Route::PageCache => {
+                shard.config.dirs[at].progress().note_cached_write();
+                self.in_page_cache(&mut lane.members, files_at_once).await;
+            }
         }
         shard.cache_has_grown(bytes + logs * PAGE_BYTES);
         self.groups.borrow_mut().end(route, logs);
@@ -380,7 +413,7 @@ impl Committer {
             nanos_max: nanos,
             ..CommitStats::default()
         };
-        if self.journal.is_enabled() {
+        if self.journal.is_enabled() && route != Route::PageCache {
             self.report(disk, shard.config.dirs[at].drive(), ended);
         }
     }
@@ -392,7 +425,7 @@ impl Committer {
         let mut stats = self.stats.borrow_mut();
         let totals = DiskTotals {
             backlog_byte_nanos: disk.room.byte_nanos(),
-            durable_bytes: stats.bytes,
+            durable_bytes: stats.bytes - stats.cached_bytes,
             written_bytes: disk.written_bytes.get(),
             zero_bytes: self.journal.prepared_bytes(),
         };

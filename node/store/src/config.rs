@@ -17,7 +17,7 @@ pub struct StoreConfig {
     pub dirs: Vec<LogDir>,
     /// A log that is in none of them is made in one of the first so many.
     pub dirs_for_new: usize,
-    /// O_DIRECT; without it the page cache is used, under the same durability rule.
+    /// O_DIRECT for flushed logs; without it the page cache is used, under the same durability rule.
     pub direct_io: bool,
     /// This shard's memory at the start. The cache takes what other uses leave of it.
     pub memory_bytes: usize,

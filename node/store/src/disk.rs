@@ -22,8 +22,10 @@ const BACKLOG_ROOMS: usize = 2;
 
 /// One shard's part of a log directory.
 pub struct Disk {
-    /// Bytes of batches that are not durable yet.
+    /// Bytes of batches that are not durable yet, in logs that do not use the page cache.
     pub room: Room,
+    /// The same for the logs that do.
+    pub cached_room: Room,
     /// Batches that wait for free space. They do not count in `room`, so they hold up no request for another log.
     pub backlog: Backlog,
     pub opening: Semaphore,
@@ -43,7 +45,7 @@ pub struct Disk {
     /// When that task last found no more to do.
     pub cleaned_at: Cell<Option<Instant>>,
     pub write_back: WriteBack,
-    /// Bytes of batches that reached their segments so far.
+    /// Bytes of batches that reached their segments so far, not through the page cache.
     pub written_bytes: Cell<u64>,
     /// Files and directories to be removed, and when.
     pub retired: RefCell<Vec<(Instant, PathBuf)>>,
@@ -63,10 +65,16 @@ pub struct Disk {
 }
 
 impl Disk {
+    /// The bytes in both rooms.
+    pub fn waiting_bytes(&self) -> usize {
+        self.room.used() + self.cached_room.used()
+    }
+
     /// One with nothing under way, that takes `waiting_bytes_max` bytes at a time.
     pub fn new(waiting_bytes_max: usize) -> Self {
         Self {
             room: Room::new(waiting_bytes_max),
+            cached_room: Room::new(waiting_bytes_max),
             backlog: Backlog::new(BACKLOG_ROOMS * waiting_bytes_max),
             opening: Semaphore::new(AT_ONCE),
             opening_first: Semaphore::new(AT_ONCE),

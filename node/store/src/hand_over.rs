@@ -84,7 +84,7 @@ impl Store {
         let memory = state.tail.memory();
         let log = self.new_log(identity, state, stored_high_watermark, watcher, false);
         self.0.logs.borrow_mut().insert(log.0.id, log.clone());
-        log.0.disk().room.take(room_waiting);
+        log.0.room(&log.0.state.borrow()).take(room_waiting);
         log.0.follow_cleanup_policy();
         log.0.follow_damage();
         log.0.count_traffic(traffic);
@@ -124,6 +124,9 @@ impl Log {
         shard.logs.borrow_mut().remove(&self.0.id);
         shard.forget_log(self.0.id);
         let log = Rc::into_inner(self.0).expect("nothing else refers to it");
+        let state = log.state.borrow();
+        log.room(&state).give(state.room_waiting + state.room_in_flight);
+        drop(state);
         let identity = Identity {
             dir: log.dir(),
             path: log.path().to_path_buf(),
@@ -135,9 +138,9 @@ impl Log {
             portable,
             pending,
             tail,
-            room_waiting,
-            room_in_flight,
             index_bytes,
+            room_waiting: _,
+            room_in_flight: _,
             health: _,
             sealing: _,
             truncations: _,
@@ -146,7 +149,6 @@ impl Log {
             group: _,
             write_back: _,
         } = log.state.into_inner();
-        shard.disks[identity.dir].room.give(room_waiting + room_in_flight);
         shard.active_indexes.set(shard.active_indexes.get() - index_bytes);
         let batch = |pending| match pending {
             Pending::Batch(batch) => batch,

@@ -5,7 +5,7 @@
 //!
 //! The path of a batch: [`Log::append`] assigns its offsets. `commit.rs` makes it durable with its
 //! group, small groups through `journal.rs`. The log then tells its [`Watcher`]. `write.rs` writes
-//! the batch to its segment. [`Log::read`] serves it from memory, later from disk. `cleaning/`
+//! the batch to its segment, in the weaker modes through `page_cache.rs`. [`Log::read`] serves it from memory, later from disk. `cleaning/`
 //! compacts the sealed segments. Each task holds a guard of `tasks.rs`, which keeps conflicting
 //! tasks out.
 
@@ -28,6 +28,7 @@ mod download;
 mod drive;
 mod epochs;
 mod error;
+mod flush;
 mod gather;
 mod hand_over;
 mod hanging_reads;
@@ -41,6 +42,7 @@ mod lru;
 mod mirrored;
 mod moving;
 mod opening;
+mod page_cache;
 mod producers;
 mod progress;
 mod read;

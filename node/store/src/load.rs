@@ -132,6 +132,8 @@ async fn recover(
     let is_clean = found.clean && !is_distrusted && !may_cut;
     let known = if may_cut { None } else { found.recovery_point };
     let recovery_point = cut_from.or(known).unwrap_or(Offset::ZERO);
+    let has_marker = files.iter().any(|file| file.name == names::UNFLUSHED);
+    let marked = if has_marker && !is_clean { read_marker(path).await? } else { None };
     let missing = create_missing(path, files, start).await?;
     let files =
         &if missing.is_empty() { Cow::Borrowed(files) } else { [files, &missing].concat().into() };
@@ -150,6 +152,7 @@ async fn recover(
         is_distrusted,
         may_cut,
         known,
+        flushed_up_to: marked.map(|it| plan.flushed_up_to(it, known.unwrap_or(Offset::ZERO))),
         epochs: Epochs::default(),
         producers: ProducerState::default(),
         sealed: Vec::new(),
@@ -179,6 +182,9 @@ async fn recover(
     loader.check_aborted(&mut plan).await?;
     let (active, end) = loader.segments(&mut plan).await?;
     let mut loaded = loader.finish(&plan, active, end, remote).await?;
+    if has_marker {
+        remove(path, &[names::UNFLUSHED.to_owned()]).await?; // All that is left is flushed.
+    }
     if files.iter().any(|file| file.name == names::TOMBSTONE_STATE) {
         loaded.tombstones = cleaning::Tombstones::load(path).await?;
     } else if loaded.opened.end == Offset::ZERO {
@@ -191,12 +197,26 @@ async fn recover(
     Ok(loaded)
 }
 
+/// Reads the marker of a log that was in the page cache (`page_cache.rs`), and flushes the names of its segments.
+async fn read_marker(path: &Path) -> Result<Option<Offset>, StorageError> {
+    flush_names(path).await?;
+    let file = path.join(names::UNFLUSHED);
+    let text = fs::read(&file).await.map_err(StorageError::io(Action::Read, &file))?;
+    let marked = recovery::decode_unflushed(&text);
+    if marked.is_none() {
+        warn!(file = %file.display(), "the file is damaged: after a power failure, the log may keep records behind lost ones");
+    }
+    Ok(marked)
+}
+
 struct Loader<'a> {
     found: &'a Found<'a>,
     is_clean: bool,
     is_distrusted: bool,
     may_cut: bool,
     known: Option<Offset>,
+    /// Segments that end above this offset may lack their end. `None` if each was flushed before the next one began.
+    flushed_up_to: Option<Offset>,
     epochs: Epochs,
     producers: ProducerState,
     sealed: Vec<Segment>,
@@ -349,6 +369,8 @@ impl Loader<'_> {
         self.must_be_whole(planned, next_base, &scan, &path)?;
         let gap = scan.next_offset()..next_base.unwrap_or(base);
         let has_gap = scan.ended().0 == End::Clean && !gap.is_empty();
+        let lacks_end = has_gap && self.flushed_up_to.is_some_and(|flushed| gap.end > flushed);
+        let has_gap = has_gap && !lacks_end; // The log ends here.
         let is_shortened =
             has_gap && indexed_end(self.found.path, base).await?.shows_loss(segment.bytes, &gap);
         if is_shortened && !self.may_cut {
@@ -396,7 +418,8 @@ impl Loader<'_> {
             planned.file_bytes = segment.bytes;
         }
         file.datasync().await.map_err(StorageError::io(Action::Flush, &path))?;
-        Ok(Some((segment, gap.start, if is_shortened { End::Torn } else { scan.ended().0 })))
+        let ended = if is_shortened || lacks_end { End::Torn } else { scan.ended().0 };
+        Ok(Some((segment, gap.start, ended)))
     }
 
     /// The recovery point, if a batch has ended there. While a log is emptied, its recovery point is its log start offset.
@@ -589,10 +612,12 @@ impl Loader<'_> {
         let first = self.sealed.first().map(|segment| segment.base);
         let first = first.or(active.as_ref().map(|active| active.base));
         start = start.max(first.unwrap_or(start));
+        let was_flushed =
+            self.found.config.durability == Durability::Flushed && self.flushed_up_to.is_none();
         let (active, end) = match active {
             Some(active) if end >= start => (active, end),
             // What is deleted or expired was on stable storage before, in this mode.
-            Some(_) if !self.may_cut && self.found.config.durability == Durability::Flushed => {
+            Some(_) if !self.may_cut && was_flushed => {
                 let what = format!(
                     "it says that {} starts at offset {start}, but that log ends at {end}. {}",
                     path.display(),

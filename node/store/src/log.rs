@@ -181,18 +181,19 @@ impl Log {
     /// Waits until there is room for another batch: the bytes that wait for this log's directory
     /// are below their limit. Call this before each append. Returns `false` if the disk hangs.
     pub async fn room(&self) -> bool {
-        self.0.disk().room.wait(self.0.log_dir().progress()).await
+        let room = self.0.room(&self.0.state.borrow());
+        room.wait(self.0.log_dir().progress()).await
     }
 
     /// Whether [`Log::room`] would return `true` at once.
     pub fn has_room(&self) -> bool {
-        self.0.disk().room.has_room()
+        self.0.room(&self.0.state.borrow()).has_room()
     }
 
     /// If the bytes that wait for the log's disk are at their limit: since when that disk has
     /// stalled. Otherwise `None`.
     pub fn no_room_since(&self) -> Option<Instant> {
-        self.0.disk().room.stalled_since(self.0.log_dir().progress())
+        self.0.room(&self.0.state.borrow()).stalled_since(self.0.log_dir().progress())
     }
 
     /// The first offset that may be read.

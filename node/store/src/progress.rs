@@ -26,6 +26,8 @@ const UNHEALTHY_AFTER: Duration = Duration::from_secs(2);
 const TEST_LASTS: Duration = Duration::from_secs(1);
 /// How often a health check looks for the end of its test write.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The kernel writes dirty pages back after this time, by default.
+const DIRTY_PAGES_LAST: Duration = Duration::from_secs(30);
 /// `EIO`, which has no [`ErrorKind`].
 const INPUT_OUTPUT_ERROR: i32 = 5;
 
@@ -37,6 +39,8 @@ pub(crate) struct Progress {
     nanos_max: AtomicU64,
     bytes: AtomicU64,
     reads: AtomicU64,
+    /// Until when the page cache may have records for this disk.
+    dirty_until: AtomicU64,
     /// The number of logs with a read that fetches have given up, and that has not ended.
     pub hanging_reads: AtomicUsize,
     openings: Mutex<Openings>,
@@ -78,6 +82,8 @@ pub struct RecentCommits {
     pub test_running: Option<Duration>,
     /// The time of the test write that has ended.
     pub test_took: Option<Duration>,
+    /// Whether records have lately gone to the page cache. Their commits do not show that the disk hangs.
+    pub has_dirty_pages: bool,
 }
 
 /// Why a log directory takes no writes.
@@ -186,6 +192,10 @@ impl Progress {
         Opening(self)
     }
 
+    pub fn note_cached_write(&self) {
+        self.dirty_until.store(turn_began().after(DIRTY_PAGES_LAST).0, Relaxed);
+    }
+
     /// How many reads of records have ended.
     pub fn reads(&self) -> u64 {
         self.reads.load(Relaxed)
@@ -210,6 +220,7 @@ impl LogDir {
             opening: if openings.count > 0 { age(openings.since) } else { Duration::ZERO },
             test_running: test.running_since.map(age),
             test_took: test.took.take(),
+            has_dirty_pages: now().0 < progress.dirty_until.load(Relaxed),
         }
     }
 

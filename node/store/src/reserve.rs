@@ -219,8 +219,8 @@ pub(crate) async fn with_space_at_start<T>(
         } else if names::parse_partition_dir(name).is_some()
             && let Ok(files) = list(&path).await
         {
-            let files =
-                files.into_iter().map(|file| file.name).filter(|it| it != names::TOMBSTONE_STATE);
+            let is_leftover = |name: &String| names::classify(name) == names::Named::Leftover;
+            let files = files.into_iter().map(|file| file.name).filter(is_leftover);
             let deleted: Vec<_> = files.filter(|it| it.ends_with(names::DELETED)).collect();
             remove(&path, &deleted).await?;
             discard(&path).await?;

@@ -158,6 +158,7 @@ async fn forget(log: &Rc<Inner>, count: usize) -> Result<(), ReadError> {
         state.core.sealed().get(count).map(|it| it.base).filter(|base| *base < state.writer.base)
     };
     let next = if let Some(next) = next { next } else { log.make_active().await? };
+    log.flush_ended().await?;
     let has_producers = keep_producers(log, count).await?;
     let mut state = log.state.borrow_mut();
     // A segment that is being stored is not taken from under its task (KAFKA-19571).
@@ -188,7 +189,7 @@ async fn keep_producers(log: &Rc<Inner>, count: usize) -> Result<bool, StorageEr
     let sealed = {
         let state = log.state.borrow();
         let going = state.core.sealed()[..count].iter().rev();
-        let mut left = going.filter(|segment| segment.base < state.writer.base);
+        let mut left = going.filter(|segment| segment.base < state.first_unflushed_segment());
         left.find_map(|it| state.sealing.get(&it.base).cloned())
     };
     let Some(sealed) = sealed else { return Ok(true) };

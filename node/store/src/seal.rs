@@ -149,6 +149,6 @@ impl crate::log::State {
             return None;
         }
         let (base, sealed) = self.sealing.first_key_value()?;
-        (*base < self.writer.base).then(|| sealed.clone())
+        (*base < self.first_unflushed_segment()).then(|| sealed.clone())
     }
 }

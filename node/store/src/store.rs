@@ -145,7 +145,7 @@ impl Store {
 
     /// Whether every log has room: see [`Log::room`].
     pub fn has_room(&self) -> bool {
-        self.0.disks.iter().all(|disk| disk.room.has_room())
+        self.0.disks.iter().all(|disk| disk.room.has_room() && disk.cached_room.has_room())
     }
 
     /// Changes the memory that the cache shares with the shard's other uses. Indexes keep their part of the configured memory.
@@ -161,7 +161,7 @@ impl Store {
     /// Has the cache leave `bytes` of the shard's memory to others, in addition to all buffers of the shard.
     pub fn leave_memory(&self, bytes: usize) {
         // Batches that wait for a slow or a full disk were copied out of their buffers.
-        let waiting = self.0.disks.iter().map(|disk| disk.room.used() + disk.backlog.bytes());
+        let waiting = self.0.disks.iter().map(|disk| disk.waiting_bytes() + disk.backlog.bytes());
         self.0.foreign_bytes.set(bytes + waiting.sum::<usize>());
         self.0.shrink_cache();
     }
@@ -182,7 +182,7 @@ impl Store {
             tail_bytes: shard.tails.borrow().memory(),
             read_bytes: shard.reads.borrow().memory(),
             index_bytes: shard.index_bytes(),
-            waiting_bytes: shard.disks.iter().map(|disk| disk.room.used()).sum(),
+            waiting_bytes: shard.disks.iter().map(Disk::waiting_bytes).sum(),
             files: shard.files.borrow().weight(),
             repairs: shard.repairs.get(),
             commits,

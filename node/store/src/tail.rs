@@ -26,6 +26,8 @@ use crate::read::ReadOut;
 const SLOW_COMMIT: Duration = Duration::from_millis(10);
 /// A log counts as having readers for this long after a read.
 const READ_LASTS: Duration = Duration::from_mins(1);
+/// A log in the page cache keeps a run this long for its readers. Later ones read the kernel's copy.
+const CACHED_RUN_LASTS: Duration = Duration::from_millis(250);
 /// A run up to this size is small: about half of its memory is padding, or repeats the end of the
 /// previous run.
 const SMALL_BYTES_MAX: usize = 2 * PAGE_BYTES;
@@ -169,13 +171,13 @@ const fn page_of(position: u64) -> u64 {
 /// The most runs in one write to a segment.
 const WRITE_RUNS_MAX: usize = 512;
 
-/// The pages of one write to a segment.
+/// The bytes of one write to a segment.
 pub struct Unwritten {
     /// The base offset of the segment.
     pub segment: Offset,
-    /// The position of the first byte, at a page boundary.
+    /// The position of the first byte.
     pub at: u64,
-    /// Whole pages that follow each other.
+    /// Bytes that follow each other. For direct I/O, they are whole pages.
     pub parts: Vec<Bytes>,
     /// Position after the last batch.
     pub end: u64,
@@ -189,6 +191,8 @@ pub struct Tail {
     runs: VecDeque<Run>,
     memory: usize,
     read_until: Cell<Instant>,
+    /// Whether runs leave soon after their write, because the page cache has them.
+    is_brief: bool,
 }
 
 impl Tail {
@@ -212,6 +216,7 @@ impl Tail {
     fn buffer(&self, bytes: usize) -> Buffer {
         match bytes {
             ..=SMALL_BYTES_MAX => Buffer::with_capacity(bytes),
+            _ if self.is_brief => Buffer::with_capacity(bytes),
             _ if self.is_read() => Buffer::lasting(bytes),
             _ => Buffer::for_unread(bytes),
         }
@@ -326,6 +331,29 @@ impl Tail {
         let dropped = self.runs.pop_front_if(|run| run.next <= written)?.memory();
         self.memory -= dropped;
         Some(dropped)
+    }
+
+    /// Drops the runs below `written`, which the page cache has, unless readers may want them soon.
+    /// The newest `kept` runs stay, so that further batches can be appended in place.
+    pub fn drop_cached(&mut self, written: Offset, kept: usize) {
+        self.is_brief = true;
+        let lasts = if self.is_read() { CACHED_RUN_LASTS } else { Duration::ZERO };
+        while self.runs.len() > kept
+            && self.oldest().is_some_and(|built| built.after(lasts) <= turn_began())
+            && self.drop_oldest(written).is_some()
+        {}
+    }
+
+    /// As [`Tail::unwritten`], but only the bytes of the batches, for the page cache.
+    pub fn unwritten_batches(&self, written: Offset, position: u64) -> Option<Unwritten> {
+        let from = self.count_while(|run| run.next <= written);
+        let to = self.runs.len().min(from + WRITE_RUNS_MAX);
+        let first = self.runs.get(from)?;
+        assert!((first.start..first.end).contains(&position), "the run continues its segment");
+        let batches = |run: &Run| run.slice(run.start.max(position), run.end);
+        let parts = self.runs.range(from..to).map(batches).collect();
+        let Run { segment, next, end, .. } = self.runs[to - 1];
+        Some(Unwritten { segment, at: position, parts, end, next })
     }
 
     /// The pages of the next write to the segment, which ends at the offset `written` and at

@@ -45,6 +45,7 @@ impl Store {
         }
         for log in self.changed_logs() {
             flush_if_late(&log.0, began);
+            drop_cached_runs(&log.0);
         }
         self.check_damage();
         let mut begun = Vec::new();
@@ -197,6 +198,19 @@ async fn remove_file(dir: &LogDir, path: &Path, late_at: Instant) -> io::Result<
     } else {
         fs::remove_in_steps(path, dir.deletion_pause()).await
     }
+}
+
+/// Frees the runs that the page cache has too, also in a log that has become idle.
+fn drop_cached_runs(log: &Inner) {
+    let mut state = log.state.borrow_mut();
+    if !state.page_cache.is_used || state.tail.memory() == 0 {
+        return;
+    }
+    let written = state.ends.written();
+    state.tail.drop_cached(written, 0);
+    let memory = state.tail.memory();
+    drop(state);
+    log.shard.count_tail(log.id, memory);
 }
 
 /// `flush.ms`, in the modes that do not flush each group.

@@ -3,27 +3,30 @@
 //! Separate from the group commit, which decides when a log is written. Invariants: a log has one write at a
 //! time. Pages are built in the order of the log, and stay in memory until they are in their segment.
 
+use std::io;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use flowstone_log::{Activity, Durability, FileKind, Sealed, names};
-use flowstone_runtime::{Buffer, PAGE_BYTES, turn_began};
+use flowstone_runtime::{Buffer, CachedWrite, PAGE_BYTES, turn_began, write_cached};
 use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError};
 use crate::home::{flush_names, make_durable};
 use crate::load::remove;
 use crate::log::{Health, Inner, Pending, State, Writer};
-use crate::tail::{Run, Waiting};
+use crate::tail::{Run, Unwritten, Waiting};
 
 /// The size limit of one run (`tail.rs`), unless a single batch is larger. It is the size of the
 /// largest pooled buffer.
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
+/// In a group for the segments or the page cache, a log adds no further batches once it has this many bytes.
+const LOG_BYTES_MAX: usize = 4 << 20;
 
 /// How far a write goes before it returns.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reach {
-    /// The disk has accepted it.
+    /// The disk or the page cache has accepted it.
     Disk,
     /// The write's own bytes are on stable storage. Earlier writes may not be.
     StableStorage,
@@ -95,6 +98,16 @@ impl State {
         self.writer.built - self.writer.position
     }
 
+    /// The next write to the segment, if built runs wait for one.
+    pub fn next_write(&self) -> Option<Unwritten> {
+        let written = self.ends.written();
+        match self.writer.position {
+            _ if !self.goes_on() => None,
+            position if self.page_cache.is_used => self.tail.unwritten_batches(written, position),
+            position => self.tail.unwritten(written, position),
+        }
+    }
+
     /// Whether the first entry of `pending` is a batch, and not the end of a segment.
     pub fn begins_with_batch(&self) -> bool {
         matches!(self.pending.front(), Some(Pending::Batch(_)))
@@ -102,7 +115,9 @@ impl State {
 
     /// Whether the log's small writes go to the journal.
     pub fn uses_journal(&self) -> bool {
-        self.core.config().durability == Durability::Flushed && !self.avoids_journal()
+        self.core.config().durability == Durability::Flushed
+            && !self.page_cache.is_used
+            && !self.avoids_journal()
     }
 
     /// Whether a run may go to the journal. Once the run is there, everything below its end counts
@@ -115,7 +130,8 @@ impl State {
     /// Whether one synchronous write can replace a write and a flush. It cannot if earlier writes
     /// are unflushed.
     fn may_write_synchronously(&self) -> bool {
-        let is_wanted = self.core.config().durability == Durability::Flushed;
+        let is_wanted =
+            self.core.config().durability == Durability::Flushed && !self.page_cache.is_used;
         is_wanted && self.unwritten_bytes() > 0 && !self.ends.is_flush_needed()
     }
 
@@ -142,12 +158,23 @@ impl Inner {
     pub fn build_now(&self) -> Option<Run> {
         let mut state = self.state.borrow_mut();
         let Next::Batches(count, bytes) = state.next() else { return None };
-        if !state.has_space_for(bytes as u64) {
+        if !state.has_space_for(bytes as u64) || state.must_follow_durability() {
             return None;
         }
         let run = state.run_from_memory(count)?;
         self.note_built(&mut state, &run, count);
         Some(run)
+    }
+
+    /// Copies further batches for a group that has `bytes` of this log. Returns the group's new bytes.
+    pub fn build_more(&self, mut bytes: usize) -> usize {
+        while (1..LOG_BYTES_MAX).contains(&bytes)
+            && !self.state.borrow().group.is_preparing()
+            && let Some(run) = self.build_now()
+        {
+            bytes += run.len();
+        }
+        bytes
     }
 
     /// Copies the next waiting batches into pages, at most as many as one write takes. Ends the
@@ -157,6 +184,10 @@ impl Inner {
             let next = self.state.borrow().next();
             let (count, bytes) = match next {
                 Next::Nothing => return Ok(None),
+                _ if self.state.borrow().must_follow_durability() => {
+                    Box::pin(self.follow_durability()).await?;
+                    continue;
+                }
                 Next::Seal(sealed) => {
                     self.end_segment(&sealed).await?;
                     continue;
@@ -233,6 +264,15 @@ impl Inner {
         Ok(())
     }
 
+    /// The same for the file of a new segment. A log in the page cache leaves that to its next flush.
+    pub async fn keep_segment_name(&self) -> Result<(), StorageError> {
+        if !self.state.borrow().page_cache.may_flush_later() {
+            return self.keep_names().await;
+        }
+        self.state.borrow_mut().page_cache.has_new_name = true;
+        Ok(())
+    }
+
     /// Writes all built runs to their segment.
     pub async fn write(self: &Rc<Self>) -> Result<(), StorageError> {
         let _writing = self.tasks.begin(Activity::Write).await;
@@ -255,90 +295,65 @@ impl Inner {
         // Write only the runs that are built now. Later ones gather until they fill a large write.
         let end = self.state.borrow().writer.built;
         loop {
-            let unwritten = {
+            let (unwritten, is_cached) = {
                 let state = self.state.borrow();
-                let position = state.writer.position;
-                let is_left = state.goes_on() && position < end;
-                is_left.then(|| state.tail.unwritten(state.ends.written(), position)).flatten()
+                let is_left = state.writer.position < end;
+                (is_left.then(|| state.next_write()).flatten(), state.page_cache.is_used)
             };
-            let Some(unwritten) = unwritten else {
+            let Some(mut unwritten) = unwritten else {
                 let memory = self.state.borrow().tail.memory();
                 self.shard.tail_used(self.id, memory);
                 return Ok(());
             };
             let file = self.shard.file(self, unwritten.segment, false).await?;
+            let parts = std::mem::take(&mut unwritten.parts);
             let written = match reach {
-                Reach::Disk => file.write_at(unwritten.parts, unwritten.at).await,
-                Reach::StableStorage => file.write_durably_at(unwritten.parts, unwritten.at).await,
+                Reach::Disk if is_cached => {
+                    let write = CachedWrite { file, parts, offset: unwritten.at };
+                    Box::pin(write_cached(vec![write])).await.remove(0)
+                }
+                Reach::Disk => file.write_at(parts, unwritten.at).await,
+                Reach::StableStorage => file.write_durably_at(parts, unwritten.at).await,
             };
-            written.map_err(|error| {
-                StorageError::io(Action::Write, &self.log_path(unwritten.segment))(error)
-            })?;
-            if reach == Reach::StableStorage {
+            if reach == Reach::StableStorage && written.is_ok() {
                 // After another flush in this directory has failed, the disk may have dropped this
                 // write too.
                 self.dir_failure().map_or(Ok(()), Err)?;
             }
-            let mut state = self.state.borrow_mut();
-            match &state.health {
-                Health::Online | Health::Full => {}
-                // The log has failed during the write, and its runs were dropped.
-                Health::Failed(error) => return Err(error.clone()),
-                Health::Closed => return Ok(()),
-            }
-            assert_eq!(unwritten.segment, state.writer.base, "the writer waits for its writes");
-            assert!(unwritten.at <= state.writer.position, "a segment has no hole");
-            let bytes = unwritten.end - state.writer.position;
-            self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(bytes));
-            self.disk().written_bytes.update(|written| written + bytes);
-            state.health.has_space();
-            state.ends.set_written(unwritten.next);
-            state.writer.position = unwritten.end;
-            state.tail.merge_small_runs(unwritten.next);
-            state.unflushed.since.get_or_insert(turn_began());
-            drop(state);
-            if reach == Reach::StableStorage {
+            self.end_write(&unwritten, written)?;
+            if reach == Reach::StableStorage && !self.is_closed() {
                 self.flushed(unwritten.next);
             }
         }
     }
 
-    /// Flushes the current segment. A failure takes the directory offline before another flush can
-    /// succeed. That matters because the kernel reports an error to only one of two concurrent
-    /// flushes (fsyncgate).
-    pub async fn flush(self: &Rc<Self>) -> Result<(), StorageError> {
-        let _flushing = self.tasks.begin(Activity::Flush).await;
-        if self.is_closed() {
-            return Ok(()); // A new log may have the same path by now.
+    /// Notes the result of a write to the segment.
+    pub fn end_write(&self, write: &Unwritten, result: io::Result<()>) -> Result<(), StorageError> {
+        result.map_err(|error| {
+            StorageError::io(Action::Write, &self.log_path(write.segment))(error)
+        })?;
+        let mut state = self.state.borrow_mut();
+        match &state.health {
+            Health::Online | Health::Full => {}
+            // The log has failed during the write, and its runs were dropped.
+            Health::Failed(error) => return Err(error.clone()),
+            Health::Closed => return Ok(()),
         }
-        let (Writer { base, created, .. }, written) = {
-            let state = self.state.borrow();
-            state.must_go_on()?;
-            (state.writer, state.ends.written())
-        };
-        // The segment may have been sealed while this task waited. That has flushed it, and the
-        // next segment has no file yet.
-        let opened =
-            if created { self.shard.file(self, base, false).await.map(Some) } else { Ok(None) };
-        // The file could not be opened for a temporary reason. No flush has failed, so it is tried
-        // again later.
-        let is_put_off = matches!(&opened, Err(error) if error.may_pass());
-        let result = match opened {
-            Ok(None) => Ok(()),
-            Ok(Some(file)) => {
-                file.datasync().await.map_err(StorageError::io(Action::Flush, &self.log_path(base)))
-            }
-            Err(error) => Err(error),
-        };
-        // After another flush in this directory has failed, the disk may have dropped these writes
-        // too.
-        let result = self.dir_failure().map_or(result, Err);
-        match &result {
-            Ok(()) => self.flushed(written),
-            Err(_) if is_put_off => {}
-            Err(error) => self.fail(error),
+        assert_eq!(write.segment, state.writer.base, "the writer waits for its writes");
+        assert!(write.at <= state.writer.position, "a segment has no hole");
+        let bytes = write.end - state.writer.position;
+        self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(bytes));
+        state.health.has_space();
+        state.ends.set_written(write.next);
+        state.writer.position = write.end;
+        state.unflushed.since.get_or_insert(turn_began());
+        if state.page_cache.is_used {
+            state.tail.drop_cached(write.next, 1);
+        } else {
+            self.disk().written_bytes.update(|written| written + bytes);
+            state.tail.merge_small_runs(write.next);
         }
-        result
+        Ok(())
     }
 
     /// Writes the built runs, and flushes if the durability mode requires it. Returns whether it
@@ -410,20 +425,8 @@ impl Inner {
         }
     }
 
-    /// Notes that everything below `end` is flushed in its segment.
-    pub fn flushed(&self, end: Offset) {
-        let mut state = self.state.borrow_mut();
-        state.ends.set_flushed(end);
-        state.health.has_space();
-        state.unflushed.since = None;
-        state.unflushed.records = state.core.end().0 - end.0;
-        state.unflushed.is_due = false;
-        // Batches from `end` on that asked for a flush still wait for one.
-        state.unflushed.barrier = state.unflushed.last_barrier.filter(|at| *at >= end).map(|_| end);
-    }
-
-    /// Ends a segment. It is flushed first in every durability mode, so a later segment proves that
-    /// this one is complete. If a gap in the offsets follows, the file's trailing zeros are also
+    /// Ends a segment. It is flushed first, so a later segment proves that this one is complete.
+    /// `page_cache.rs` has the exception. If a gap in the offsets follows, the file's trailing zeros are also
     /// cut off. With those zeros, recovery would take the missing offsets for lost records.
     async fn end_segment(self: &Rc<Self>, sealed: &Rc<Sealed>) -> Result<(), StorageError> {
         let _allocating = self.tasks.begin(Activity::Allocate).await;
@@ -437,17 +440,24 @@ impl Inner {
             assert_eq!(state.writer.position, sealed.segment.bytes);
             state.ends.is_flush_needed()
         };
-        if needs_flush {
+        let has_gap = self.state.borrow().ends.written() < sealed.next;
+        let flushes_later = !has_gap && self.state.borrow().page_cache.may_flush_later();
+        if needs_flush && !flushes_later {
             self.flush().await?;
         }
-        if self.state.borrow().ends.written() < sealed.next {
+        if has_gap {
             self.cut_file(sealed.segment.base, sealed.segment.bytes).await?;
+            self.remove_marker().await?;
         }
         let mut state = self.state.borrow_mut();
         if matches!(state.pending.front(), Some(Pending::Seal(_))) {
             state.pending.pop_front();
             state.writer = Writer::new(sealed.next);
+            if needs_flush && flushes_later {
+                state.page_cache.ended.push_back((sealed.segment.base, sealed.next));
+            }
             drop(state);
+            self.flush_behind();
             self.store_sealed();
         }
         Ok(())
@@ -455,6 +465,7 @@ impl Inner {
 
     /// Replaces a segment without batches by one that begins at the offset `next`.
     async fn leave_empty(self: &Rc<Self>, next: Offset) -> Result<(), StorageError> {
+        self.flush_ended().await?;
         let (writer, before) = {
             let state = self.state.borrow();
             let before = state.sealing.range(..state.writer.base).next_back();
@@ -468,7 +479,9 @@ impl Inner {
             self.shard.forget_file(self.id, writer.base);
             let name = names::segment_file(writer.base, FileKind::Log);
             remove(&self.path(), &[name]).await?;
+            self.state.borrow_mut().writer = Writer::new(writer.base);
         }
+        self.remove_marker().await?;
         let mut state = self.state.borrow_mut();
         if matches!(state.pending.front(), Some(Pending::Move(_))) {
             state.pending.pop_front();
@@ -501,8 +514,8 @@ impl Inner {
             let waiting = state.room_waiting + state.room_in_flight;
             state.room_waiting = 0;
             state.room_in_flight = 0;
+            self.room(&state).give(waiting);
             drop(state);
-            self.disk().room.give(waiting);
             self.watcher.stalled(error);
             self.tasks.notify();
         }
@@ -513,7 +526,10 @@ impl State {
     /// The start of the page in which the next run begins, if it is in memory.
     fn page_in_memory(&self) -> Option<Bytes> {
         let before = self.tail.page_before(self.writer.base, self.writer.built);
-        before.or_else(|| self.writer.built.is_multiple_of(PAGE_BYTES as u64).then(Bytes::new))
+        let in_page = self.writer.built as usize % PAGE_BYTES;
+        // A write to the page cache begins with its batches, so any bytes will do before them.
+        let is_unused = in_page == 0 || self.page_cache.is_used;
+        before.or_else(|| is_unused.then(|| Bytes::from_static(&[0; PAGE_BYTES][..in_page])))
     }
 }
 

@@ -18,7 +18,7 @@ pub enum Activity {
     Allocate,
     /// Writes to the active segment.
     Write,
-    /// Flushes the active segment.
+    /// Flushes segments, or changes the file that says that some are not flushed.
     Flush,
     /// Stores the indexes and the producer snapshot of sealed segments.
     Store,

@@ -8,9 +8,9 @@ pub enum Durability {
     /// Acknowledged after it is on stable storage.
     #[default]
     Flushed,
-    /// Acknowledged after the write: survives the process, not a power cut.
+    /// Acknowledged from the page cache, as Kafka does by default: survives the process, not a power cut.
     Written,
-    /// Acknowledged from memory, as Kafka does by default.
+    /// Acknowledged from the memory of the process.
     Memory,
 }
 

@@ -1,7 +1,7 @@
 //! Decides when the next group commit of a route may begin, from the groups in flight.
 //!
 //! On a fast drive, one group is in flight to the journal, and two to the segments. On a slow drive,
-//! each route has up to [`GROUPS_MAX`], as `overlap.rs` decides.
+//! each of these routes has up to [`GROUPS_MAX`], as `overlap.rs` decides. The page cache has one.
 
 use core::time::Duration;
 
@@ -15,6 +15,7 @@ use crate::routing::{Route, RouteLimits};
 pub struct Groups {
     journal: InFlight,
     segments: InFlight,
+    page_cache: InFlight,
     /// The earliest time at which the next journal write may begin while others are in flight.
     journal_due: Instant,
     /// Whether the last group for the segments began while another one was in flight.
@@ -47,6 +48,7 @@ impl Groups {
         Self {
             journal: in_flight(if has_direct_io { limits.slow_latency } else { Duration::MAX }),
             segments: in_flight(limits.slow_latency),
+            page_cache: in_flight(Duration::MAX),
             journal_due: Instant::default(),
             have_segments_overlapped: false,
             backlog_bytes: limits.backlog_bytes,
@@ -123,6 +125,7 @@ impl Groups {
         match route {
             Route::Journal => &self.journal,
             Route::Segments => &self.segments,
+            Route::PageCache => &self.page_cache,
         }
     }
 
@@ -130,6 +133,7 @@ impl Groups {
         match route {
             Route::Journal => &mut self.journal,
             Route::Segments => &mut self.segments,
+            Route::PageCache => &mut self.page_cache,
         }
     }
 }

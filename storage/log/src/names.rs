@@ -64,6 +64,9 @@ pub const CLEANER_CHECKPOINT: &str = "flowstone-cleaner-checkpoint";
 /// In the directory of a compacted partition: which tombstones its log lacks. Apache Kafka and Flowstone 0.1.0 remove tombstones
 /// without updating it. The suffix makes them delete the file when they open the log, so it is never stale.
 pub const TOMBSTONE_STATE: &str = "flowstone-tombstone-state.deleted";
+/// In the directory of a partition whose segments may end before their flush: see [`crate::recovery::Plan::flushed_up_to`].
+/// The suffix makes Apache Kafka and earlier releases delete the file when they open the log, so it is never stale.
+pub const UNFLUSHED: &str = "flowstone-unflushed.deleted";
 /// Which records of a log are only in tiered storage: see [`crate::RemotePart`]. Kafka has no such file.
 pub const TIERED: &str = "flowstone-tiered";
 /// What the manifests of a log's remote segments say. It may be deleted. Kafka has no such file.
@@ -120,13 +123,13 @@ pub enum Named {
 
 /// Reads a file name. KRaft's snapshots (`.checkpoint`) belong to the quorum: not ours.
 pub fn classify(name: &str) -> Named {
-    if name.contains(".checkpoint") || name == TOMBSTONE_STATE {
+    if name.contains(".checkpoint") || matches!(name, TOMBSTONE_STATE | UNFLUSHED) {
         return Named::Other;
     }
     if let Some(whole) = name.strip_suffix(TEMPORARY) {
         let is_ours =
             matches!(whole, EPOCHS | PARTITION_METADATA | CLEANER_CHECKPOINT | TOMBSTONE_STATE)
-                || matches!(whole, TIERED | MANIFEST_CACHE | REMOTE_TIME)
+                || matches!(whole, TIERED | MANIFEST_CACHE | REMOTE_TIME | UNFLUSHED)
                 || matches!(classify(whole), Named::Segment(..));
         return if is_ours { Named::Leftover } else { Named::Other };
     }

@@ -8,6 +8,7 @@
 //! point proves nothing either: it tells what was flushed, in segments or in the journal.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use flowstone_batch::HEADER_LEN;
@@ -124,11 +125,29 @@ pub fn plan(files: &[Found], clean: bool, recovery_point: Offset, start: Offset)
 }
 
 impl Plan {
+    /// For a log with the file [`crate::names::UNFLUSHED`], which has the offset `marked`: all segments that
+    /// end at or below the result were flushed. A gap before any later segment is a loss, and the log ends there.
+    /// Such a log gets a gap of its own only by compaction, which takes only stored segments.
+    pub fn flushed_up_to(&self, marked: Offset, recovery_point: Offset) -> Offset {
+        marked.max(recovery_point).max(self.snapshots.last().copied().unwrap_or(marked))
+    }
+
     /// Has every segment read again that has records from `start` on.
     pub fn scan_all(&mut self, start: Offset) {
         let gone = self.segments.iter().skip(1).take_while(|next| next.base <= start).count();
         self.segments[gone..].iter_mut().for_each(|segment| segment.scan = true);
     }
+}
+
+/// The text of the file [`crate::names::UNFLUSHED`]: its version, and the base offset of the first segment that may end before its flush.
+pub fn encode_unflushed(base: Offset) -> String {
+    format!("0\n{base}\n")
+}
+
+/// The offset in that file. `None` if the file is damaged.
+pub fn decode_unflushed(text: &[u8]) -> Option<Offset> {
+    let base = str::from_utf8(text).ok()?.strip_prefix("0\n")?.strip_suffix('\n')?;
+    base.parse().ok().map(Offset)
 }
 
 /// The producer snapshot to start from, when batches are read again from `scan_from` on: the newest
@@ -256,6 +275,18 @@ mod tests {
         plan.segments.iter_mut().for_each(|segment| segment.scan = false);
         plan.scan_all(Offset(150));
         assert_eq!(plan.segments.iter().map(|s| s.scan).collect::<Vec<_>>(), [false, true, true]);
+    }
+
+    #[test]
+    fn the_marker_the_recovery_point_and_a_snapshot_each_prove_a_flush() {
+        let plan = plan(&found(&THREE[..10]), false, Offset(0), Offset(0));
+        let flushed = |marked, point| plan.flushed_up_to(Offset(marked), Offset(point)).0;
+        assert_eq!([flushed(0, 0), flushed(200, 0), flushed(0, 150)], [100, 200, 150]);
+        assert_eq!(encode_unflushed(Offset(200)), "0\n200\n");
+        assert_eq!(decode_unflushed(b"0\n200\n"), Some(Offset(200)));
+        for damaged in ["", "0\n20", "1\n200\n", "0\n2x0\n"] {
+            assert_eq!(decode_unflushed(damaged.as_bytes()), None, "{damaged:?}");
+        }
     }
 
     #[test]

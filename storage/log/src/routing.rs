@@ -39,6 +39,8 @@ pub enum Route {
     Journal,
     /// One write and one flush for each log.
     Segments,
+    /// One write for each log, and no flush. The durability mode chooses it, and never the router.
+    PageCache,
 }
 
 /// The sizes and times by which a [`Router`] decides. Only tests change them.
@@ -158,6 +160,7 @@ impl MediumBytes {
         match route {
             Route::Journal => self.journal,
             Route::Segments => self.segments,
+            Route::PageCache => 0,
         }
     }
 }
@@ -166,7 +169,7 @@ impl Route {
     const fn other(self) -> Self {
         match self {
             Self::Journal => Self::Segments,
-            Self::Segments => Self::Journal,
+            Self::Segments | Self::PageCache => Self::Journal,
         }
     }
 
@@ -175,7 +178,7 @@ impl Route {
     const fn cost(self, wait_nanos: u128) -> u128 {
         match self {
             Self::Journal => wait_nanos * 5,
-            Self::Segments => wait_nanos * 4,
+            Self::Segments | Self::PageCache => wait_nanos * 4,
         }
     }
 }
@@ -213,6 +216,7 @@ impl Routing {
         match route {
             Route::Journal => self.medium.journal += bytes,
             Route::Segments => self.medium.segments += bytes,
+            Route::PageCache => {}
         }
         route == self.current
     }

@@ -64,6 +64,11 @@ impl File {
         each!(&self.0, file => file.write_at(parts, offset, true).await)
     }
 
+    /// Whether the file was opened with O_DIRECT.
+    pub fn is_direct(&self) -> bool {
+        each!(&self.0, file => file.is_direct())
+    }
+
     /// fdatasync: puts the data, and what is needed to read it again, on stable storage.
     pub async fn datasync(&self) -> io::Result<()> {
         each!(&self.0, file => file.datasync().await)
@@ -98,6 +103,34 @@ impl File {
     pub async fn close(self) -> io::Result<()> {
         each!(self.0, file => file.close().await)
     }
+}
+
+/// One write of [`write_cached`].
+pub struct CachedWrite {
+    /// A file without O_DIRECT and O_DSYNC.
+    pub file: File,
+    /// The bytes, one part after the other.
+    pub parts: Vec<Bytes>,
+    /// The position of the first byte.
+    pub offset: u64,
+}
+
+/// Writes to files of one disk through the page cache, and returns the result of each write. The
+/// bytes survive the process, and not a power cut. This waits for the drive only if the kernel has
+/// too many dirty pages, and the shard's thread never does.
+pub async fn write_cached(writes: Vec<CachedWrite>) -> Vec<io::Result<()>> {
+    let mut real = Vec::with_capacity(writes.len());
+    #[cfg(feature = "sim")]
+    let mut simulated = Vec::new();
+    for CachedWrite { file, parts, offset } in writes {
+        assert!(!file.is_direct(), "a direct write does not use the page cache");
+        match file.0 {
+            Inner::Ring(file) => real.push((file, parts, offset)),
+            #[cfg(feature = "sim")]
+            Inner::Sim(file) => simulated.push((file, parts, offset)),
+        }
+    }
+    world!(ring::write_cached(real).await, crate::sim::File::write_cached(simulated).await)
 }
 
 /// An entry of a directory.

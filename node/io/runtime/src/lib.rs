@@ -54,7 +54,7 @@ mod yielder;
 #[cfg(feature = "sim")]
 pub mod sim;
 
-pub use file::{DirEntry, File, OpenOptions, Space, fs};
+pub use file::{CachedWrite, DirEntry, File, OpenOptions, Space, fs, write_cached};
 pub use guarded_clock::guarded_clock;
 pub use histogram::Histogram;
 pub use launch::{

@@ -46,6 +46,10 @@ impl Pass<'_> {
             let _step = self.step().await?;
             log.make_active().await?;
         }
+        if log.state.borrow().page_cache.is_used {
+            let _step = self.step().await?;
+            log.flush_ended().await?; // The name of the next segment may wait for its flush.
+        }
         let is_free = || log.state.borrow().cleaning.pauses == 0 && !log.is_suspended();
         log.tasks.until(|| is_free() || self.check().is_err()).await;
         let _step = self.step().await?;

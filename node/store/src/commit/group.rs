@@ -11,7 +11,7 @@ use flowstone_runtime::local::Permit;
 use flowstone_runtime::{spawn, turn_began};
 
 use super::preparation::prepare;
-use super::{CommitStats, Committer, Lane};
+use super::{Committer, Lane};
 use crate::error::{Action, StorageError};
 use crate::gather::gather_bounded;
 use crate::journal::Piece;
@@ -19,9 +19,6 @@ use crate::log::{Health, Inner, State};
 use crate::tail::Run;
 use crate::tasks::Guard;
 use crate::waits::LastRoll;
-
-/// In a group for the segments, a log adds no further batches once it has this many bytes.
-const LOG_BYTES_MAX: usize = 4 << 20;
 
 /// A log's part in the group commits.
 #[derive(Default)]
@@ -52,6 +49,11 @@ pub(super) enum Preparation {
 }
 
 impl GroupPart {
+    /// Whether a task prepares the log's file.
+    pub const fn is_preparing(&self) -> bool {
+        self.preparation.is_some()
+    }
+
     /// Whether a group of this route may begin before the log's running groups end.
     pub(super) fn may_overlap(&self, route: Route) -> bool {
         self.preparation.is_none() && self.route == Some(route)
@@ -182,15 +184,9 @@ impl Committer {
         let SegmentsGroup { is_alone, overlaps } = self.groups.borrow_mut().begin_in_segments();
         let commit = |Member { log, run, missing, .. }| async move {
             assert!(missing == Missing::Nothing, "an early copy goes only to the journal");
-            let mut bytes = run.map_or(0, |run| run.len());
+            let bytes = log.build_more(run.map_or(0, |run| run.len()));
             if bytes == 0 && !is_due(&log) {
                 return Written { log, bytes, is_flushed: None };
-            }
-            while (1..LOG_BYTES_MAX).contains(&bytes)
-                && log.state.borrow().group.preparation.is_none()
-                && let Some(run) = log.build_now()
-            {
-                bytes += run.len();
             }
             write_or_wait(log, bytes, overlaps).await
         };
@@ -295,8 +291,10 @@ impl Committer {
         state.assert_invariants();
         self.count(log, &mut state, route, if is_last { usize::MAX } else { bytes });
         let memory = state.tail.memory();
-        let has_more =
-            !state.pending.is_empty() || (state.unflushed.is_due && state.ends.is_flush_needed());
+        // A log in the page cache is flushed outside of its groups.
+        let is_flush_due =
+            state.unflushed.is_due && state.ends.is_flush_needed() && !state.page_cache.is_used;
+        let has_more = !state.pending.is_empty() || is_flush_due;
         drop(state);
         log.shard.count_tail(log.id, memory);
         if has_more {
@@ -309,7 +307,7 @@ impl Committer {
     pub(super) fn count(&self, log: &Rc<Inner>, state: &mut State, route: Route, bytes: usize) {
         let room = bytes.min(state.room_in_flight);
         state.room_in_flight -= room;
-        log.disk().room.give(room);
+        log.room(state).give(room);
         let bytes = bytes.min(state.group.bytes);
         state.group.bytes -= bytes;
         let bytes = bytes as u64;
@@ -318,7 +316,12 @@ impl Committer {
         }
         let is_chosen = self.routing.borrow_mut().took(route, bytes);
         let diverted = u64::from(is_chosen && route == Route::Segments);
-        *self.stats.borrow_mut() += CommitStats { bytes, diverted, ..CommitStats::default() };
+        let mut stats = self.stats.borrow_mut();
+        stats.bytes += bytes;
+        stats.diverted += diverted;
+        if route == Route::PageCache {
+            stats.cached_bytes += bytes;
+        }
     }
 }
 

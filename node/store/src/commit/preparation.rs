@@ -16,6 +16,8 @@ use crate::tail::Run;
 pub(super) struct Preparations {
     /// A log's first segment takes several flushes, and a new topic has many such logs. Other logs do not queue behind them.
     new_logs: Semaphore,
+    /// Logs in the page cache do not queue behind logs that wait for a stalled drive.
+    in_page_cache: Semaphore,
     other_logs: Semaphore,
 }
 
@@ -23,15 +25,20 @@ impl Preparations {
     pub fn new(at_once: usize) -> Self {
         let new_logs = Semaphore::new(at_once);
         let other_logs = Semaphore::new(at_once);
-        Self { new_logs, other_logs }
+        let in_page_cache = Semaphore::new(at_once);
+        Self { new_logs, in_page_cache, other_logs }
     }
 }
 
 /// Builds the pages of what waits. If that fails, the log waits for space or goes offline.
 pub(super) async fn prepare(log: Rc<Inner>) {
     let committer = log.committer().clone();
-    let Preparations { new_logs, other_logs } = &committer.preparations;
-    let permits = if log.state.borrow().is_home_durable { other_logs } else { new_logs };
+    let Preparations { new_logs, in_page_cache, other_logs } = &committer.preparations;
+    let permits = match &*log.state.borrow() {
+        state if !state.is_home_durable => new_logs,
+        state if state.page_cache.is_used => in_page_cache,
+        _ => other_logs,
+    };
     let rolling = log.note_roll();
     let _permit = permits.acquire().await;
     let began = committer.meter.begin();
@@ -41,7 +48,8 @@ pub(super) async fn prepare(log: Rc<Inner>) {
     committer.meter.end(began, committer.stats.borrow().bytes);
     let run = built.inspect_err(|error| log.trouble(error)).ok().flatten();
     let mut state = log.state.borrow_mut();
-    let route = run.as_ref().map_or(Route::Segments, |run| {
+    let without_run = if state.page_cache.is_used { Route::PageCache } else { Route::Segments };
+    let route = run.as_ref().map_or(without_run, |run| {
         let bytes = run.len() as u64;
         committer.route_of(&state, bytes, state.unwritten_bytes() - bytes)
     });

@@ -123,7 +123,7 @@ impl Inner {
         let records = batch.last.0 - batch.base.0 + 1;
         self.count_traffic(LogTraffic { operations: 1, bytes: batch.bytes.len() as u64 });
         state.room_waiting += batch.bytes.len();
-        self.disk().room.take(batch.bytes.len());
+        self.room(state).take(batch.bytes.len());
         state.pending.push_back(Pending::Batch(batch.behind(self.committer().running_since())));
         state.touched = true;
         state.unflushed.records += records;
@@ -205,8 +205,8 @@ impl Inner {
         state.health = Health::Failed(error.clone());
         let waiting =
             std::mem::take(&mut state.room_waiting) + std::mem::take(&mut state.room_in_flight);
+        self.room(&state).give(waiting);
         drop(state);
-        self.disk().room.give(waiting);
         self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(unwritten));
         self.watcher.failed(error);
         self.tasks.notify(); // Wake a running move to another log directory, so that it gives up.

@@ -15,6 +15,7 @@ use crate::damage::DamagedSegments;
 use crate::error::StorageError;
 use crate::hand_over::Departure;
 use crate::moving::Moving;
+use crate::page_cache::PageCache;
 use crate::tail::{Tail, Waiting};
 use crate::truncation::Truncations;
 use crate::write_back::WriteBackQueues;
@@ -53,7 +54,7 @@ pub(crate) struct Writer {
     pub allocated: u64,
     /// The segment's size when it was opened or truncated.
     pub began_at: u64,
-    /// Whether the segment's file exists, and its name is durable.
+    /// Whether the segment's file exists. Its name is durable, unless [`PageCache::has_new_name`].
     pub created: bool,
 }
 
@@ -100,6 +101,7 @@ pub(crate) struct Portable {
     /// Expired segments whose files retention has yet to remove, oldest first.
     pub unretired: Vec<Offset>,
     pub unflushed: Unflushed,
+    pub page_cache: PageCache,
     /// Whether the active segment has changed since its state was last stored as for a clean
     /// shutdown.
     pub touched: bool,
@@ -146,6 +148,7 @@ impl State {
     pub fn new(core: Core, writer: Writer, unstored: Vec<Sealed>, is_stored: bool) -> Self {
         let portable = Portable {
             ends: Ends::at(core.end()),
+            page_cache: PageCache::new(core.config()),
             core,
             is_home_durable: writer.created,
             writer,
@@ -241,7 +244,7 @@ impl State {
         let active = self.core.active();
         assert!(writer.position <= writer.built, "only built batches are written");
         assert!(writer.built <= writer.allocated, "a batch has disk space before it is built");
-        assert!(writer.created || writer.built == 0, "a file's name is durable before its batches");
+        assert!(writer.created || writer.built == 0, "a segment has its file before its batches");
         assert!(writer.base <= active.base, "the writer follows the appends");
         assert!(self.ends.written() <= self.core.end(), "only appended batches are written");
         assert!(self.ends.durable() <= self.core.end(), "only appended batches are durable");

@@ -166,13 +166,14 @@ fn go_on_in(log: &Rc<Inner>, to: usize, path: &Path) {
         assert_eq!(state.unwritten_bytes(), 0, "the copy has all that was built");
         state.writer.allocated = state.writer.position;
         state.touched = true; // The copy lacks the indexes of the active segment.
+        state.page_cache.moved();
         (state.room_waiting, state.ends.written())
     };
-    let before = log.disk();
+    let before = log.room(&log.state.borrow());
     log.dir.set(to);
     log.mark_changed();
     log.path.replace(path.into());
-    log.disk().room.take(waiting);
-    before.room.give(waiting);
+    log.room(&log.state.borrow()).take(waiting);
+    before.give(waiting);
     log.flushed(written);
 }

@@ -205,7 +205,11 @@ async fn take_alone(log: &Rc<Inner>, to: Offset) -> Result<Guard, StorageError> 
         while log.build().await?.is_some() {}
         log.write().await?;
         let needs_flush = log.state.borrow().ends.is_flush_needed();
-        if needs_flush { log.flush().await } else { Ok(()) }
+        if needs_flush {
+            log.flush().await?;
+        }
+        log.flush_ended().await?;
+        log.remove_marker().await
     })
     .await?;
     let written = {
@@ -213,7 +217,7 @@ async fn take_alone(log: &Rc<Inner>, to: Offset) -> Result<Guard, StorageError> 
         state.group.bytes = 0;
         std::mem::take(&mut state.room_in_flight)
     };
-    log.disk().room.give(written);
+    log.room(&log.state.borrow()).give(written);
     // A log that has failed skips its writes, so the journal may have the only copy of its records.
     log.state.borrow().must_go_on()?;
     log.committer().journal.cut(log).await?;
@@ -234,8 +238,7 @@ fn drop_waiting(log: &Inner, to: Offset) {
     let dropped: usize = state.pending.drain(from..).map(bytes).sum();
     let dropped = dropped.min(state.room_waiting); // On a full disk they are in no room.
     state.room_waiting -= dropped;
-    drop(state);
-    log.disk().room.give(dropped);
+    log.room(&state).give(dropped);
 }
 
 /// Does a step until it lacks nothing that may come back, or until the store shuts down. It may use the reserve.

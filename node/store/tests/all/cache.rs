@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::common::*;
 use flowstone_runtime::sleep;
-use flowstone_store::{Durability, LogConfig};
+use flowstone_store::LogConfig;
 use flowstone_types::Offset;
 
 const DATA: &str = "/data";
@@ -32,8 +32,7 @@ fn a_batch_that_waits_for_a_hanging_disk_does_not_keep_its_request() {
 fn small_batches_are_cached_once_and_counted_exactly() {
     live_in(1, |_, _| async {
         let (_dir, store) = store_in(Path::new(DATA)).await;
-        let config = LogConfig { durability: Durability::Written, ..LogConfig::default() };
-        let (log, ear) = open(&store, config).await;
+        let (log, ear) = open(&store, LogConfig::default()).await;
         for number in 0..700 {
             append(&log, batch(number, 1000));
             ear.until_durable(number as i64 + 1).await;

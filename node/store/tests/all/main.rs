@@ -22,6 +22,7 @@ mod journal;
 mod moves;
 mod open_files;
 mod overlap;
+mod page_cache;
 mod progress;
 mod repair;
 mod replay;

@@ -652,7 +652,7 @@ other_keys! {
         "log.remote.copy.lag.bytes" Long = "-1", at_least(-1), ClusterWide,
             "Newer bytes at which a closed segment is uploaded, whatever its age; -1 is the local retention size.";
         "flowstone.durability" String = "flushed", Range::OneOf(Durability::NAMES), ClusterWide,
-            "When a write is acknowledged: flushed to stable storage, written to the disk, or in memory.";
+            "When a write is acknowledged: flushed to stable storage, written to the page cache as in Apache Kafka, or in memory.";
         "flowstone.compressed.check" String =
             "full", Range::OneOf(CompressedCheck::NAMES), ClusterWide,
             "What is checked of a compressed batch: full opens it as Kafka does, header trusts its producer.";

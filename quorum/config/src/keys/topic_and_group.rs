@@ -110,7 +110,7 @@ typed_keys! {
         "Newer bytes at which a closed segment is uploaded, whatever its age; -1 is the local retention size.";
     "flowstone.durability" durability: Durability =
         "flushed", Range::OneOf(Durability::NAMES), ClusterWide by ["flowstone.durability"],
-        "When a write is acknowledged: flushed to stable storage, written to the disk, or in memory.";
+        "When a write is acknowledged: flushed to stable storage, written to the page cache as in Apache Kafka, or in memory.";
     "follower.replication.throttled.replicas" follower_throttled: List =
         "", THROTTLED, ClusterWide by [],
         "Replicas whose incoming replication is throttled, as partition:broker, or * for all.";

@@ -31,15 +31,18 @@ fn commits_go_on_beside_readers_retention_compaction_and_moves() {
 }
 
 /// What the store's tasks wait for, each activity inside of the one before.
-const TASKS: [&[Activity]; 16] = [
+const TASKS: [&[Activity]; 19] = [
     &[Commit, Allocate, Write],
+    &[Commit, Allocate, Flush],
     &[Commit, Flush],
     &[Allocate],
     &[Write],
     &[Read],
     &[Retention, Store],
+    &[Retention, Flush],
     &[Pass, Read],
     &[Pass, Tombstones],
+    &[Pass, PassStep, Flush],
     &[Pass, PassStep, Swap],
     &[Repair, Read],
     &[Repair, PassStep, Swap],

@@ -12,6 +12,9 @@ use std::rc::Rc;
 use std::time::Duration;
 use tracing::info;
 
+/// Beside dirty pages, a test write is late after so many times `flowstone.silence.ms`.
+const WRITE_BACK_LIMITS: u32 = 5;
+
 /// Checks the directories until the node stops.
 pub async fn watch(broker: Rc<Broker>) {
     let speeds = Rc::new(Speeds::default());
@@ -44,13 +47,19 @@ fn check_disk(broker: &Broker, dir: &LogDir, watch: &mut DiskWatch, check: Check
     let recent = dir.take_commits();
     let test =
         recent.test_took.map(TestWrite::Took).or(recent.test_running.map(TestWrite::Running));
+    // The kernel writes dirty pages back in bursts, which delay a test write on a healthy disk too.
+    let test_limit =
+        check.timing.limit * if recent.has_dirty_pages { WRITE_BACK_LIMITS } else { 1 };
+    let late_test = recent.test_running.filter(|age| *age >= test_limit);
     // The last two show that a disk hangs which has no commits: it gets new logs, or a health check has tested it.
     let has_late_commit = recent.running >= check.timing.interval()
         || recent.longest >= check.timing.slow_write()
         || recent.opening >= check.timing.limit
-        || recent.test_running >= Some(check.timing.limit);
-    let sample =
-        DiskSample { has_late_commit, commit_running: recent.running, bytes: recent.bytes, test };
+        || late_test.is_some();
+    // Commits to the page cache go on while the disk hangs, so the test write stands for them.
+    let commit_running =
+        recent.running.max(late_test.filter(|_| recent.has_dirty_pages).unwrap_or_default());
+    let sample = DiskSample { has_late_commit, commit_running, bytes: recent.bytes, test };
     let speed = watch.check(check, sample);
     if let (DiskSpeed::Slow, Some(test)) = (speed, test) {
         let subject = format!("broker {} {}", broker.node.id, dir.path().display());
@@ -59,6 +68,8 @@ fn check_disk(broker: &Broker, dir: &LogDir, watch: &mut DiskWatch, check: Check
     }
     if speed != DiskSpeed::Quick {
         dir.begin_test_write(broker.node.direct_io);
+    } else if recent.has_dirty_pages {
+        dir.refresh_test_write(broker.node.direct_io);
     }
 }
 

@@ -5,9 +5,11 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use super::offload::Pool;
+use crate::turn_began;
 
 /// Reads and writes that a shard has in flight on one disk. Most need no kernel worker, but each may.
 const TRANSFERS_MAX: usize = 256;
@@ -17,6 +19,10 @@ const OTHERS_MAX: usize = 64;
 const DIRECTORY_THREADS_MAX: usize = 64;
 /// Threads for the file operations of one lane, without io_uring.
 const FILE_THREADS_MAX: usize = 32;
+/// Threads for the writes to the page cache of one disk. A shard seldom needs more than one.
+const PAGE_CACHE_THREADS_MAX: usize = 256;
+/// For this long after a write to the page cache, the kernel's write-back may fill the device's queue.
+const WRITE_BACK_LASTS: Duration = Duration::from_mins(10);
 
 /// Shards start transfers while one in this many places of a device's queue is in use. The file system needs places too.
 const QUEUE_SHARE: usize = 2;
@@ -40,7 +46,10 @@ pub(super) struct Disk {
     blocking: DiskBlocking,
     /// The device's requests for the transfers of all shards.
     requests: AtomicUsize,
+    /// Until when the kernel may write back dirty pages of ours, on the monotonic clock. 0 if it has had none.
+    written_back_until: AtomicU64,
     pub directories: Pool,
+    pub page_cache: Pool,
     /// One for each lane.
     files: [Pool; 2],
 }
@@ -55,7 +64,9 @@ fn disks_at(roots: Vec<(PathBuf, DiskBlocking)>) -> Vec<Disk> {
         root,
         blocking,
         requests: AtomicUsize::new(0),
+        written_back_until: AtomicU64::new(0),
         directories: Pool::new(DIRECTORY_THREADS_MAX),
+        page_cache: Pool::new(PAGE_CACHE_THREADS_MAX),
         files: [FILE_THREADS_MAX; 2].map(Pool::new),
     };
     std::iter::once((PathBuf::new(), DiskBlocking::default())).chain(roots).map(disk).collect()
@@ -77,6 +88,17 @@ pub(super) fn workers_max() -> usize {
 }
 
 impl Disk {
+    /// Notes that the disk gets dirty pages.
+    pub(super) fn note_cached_write(&self) {
+        self.written_back_until.store(turn_began().after(WRITE_BACK_LASTS).0, Relaxed);
+    }
+
+    /// Whether the device's queue may have requests that no [`Transfer`] counts.
+    fn may_write_back(&self) -> bool {
+        let until = self.written_back_until.load(Relaxed);
+        until > 0 && turn_began().0 < until
+    }
+
     /// Counts a read or a write of `bytes` in the device's queue.
     pub(super) fn transfer(&self, bytes: usize) -> Transfer<'_> {
         let requests = self.blocking.queue.map_or(0, |(_, bytes_max)| bytes.div_ceil(bytes_max));
@@ -95,7 +117,8 @@ impl Transfer<'_> {
     /// Whether the thread that starts it may have to wait for a place in the device's queue.
     pub(super) fn may_block(&self) -> bool {
         let Disk { blocking, requests, .. } = self.disk;
-        blocking.queue.is_some_and(|(places, _)| requests.load(Relaxed) > places / QUEUE_SHARE)
+        let is_crowded = |places| requests.load(Relaxed) > places / QUEUE_SHARE;
+        blocking.queue.is_some_and(|(places, _)| is_crowded(places) || self.disk.may_write_back())
     }
 
     /// The same for a write, which may also wait for the file system.
@@ -183,6 +206,17 @@ mod tests {
         assert!(small.may_block() && small.write_may_block(true));
         drop(large);
         assert!(!small.may_block() && !small.write_may_block(false));
+    }
+
+    #[test]
+    fn transfers_block_while_the_kernel_may_write_back() {
+        crate::block_on(async {
+            let queue = Some((16, 128 << 10));
+            let disk = disk(DiskBlocking { queue, ..DiskBlocking::default() });
+            assert!(!disk.transfer(4096).may_block());
+            disk.note_cached_write();
+            assert!(disk.transfer(4096).may_block());
+        });
     }
 
     #[test]

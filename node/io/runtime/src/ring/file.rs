@@ -7,6 +7,7 @@ use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -30,8 +31,8 @@ pub(crate) struct File(Rc<Descriptor>);
 /// A file descriptor that is closed by another thread. The last close of a large deleted file frees its blocks,
 /// which takes the file system milliseconds.
 struct Descriptor {
-    // `None` only after drop or close.
-    fd: Option<OwnedFd>,
+    // `None` only after drop or close. A thread that writes to the page cache shares it.
+    fd: Option<Arc<OwnedFd>>,
     is_direct: bool,
     /// Files with O_DSYNC are journals, whose blocks are written with zeros first.
     is_overwritten: bool,
@@ -43,14 +44,14 @@ impl Descriptor {
         self.owned().as_raw_fd()
     }
 
-    fn owned(&self) -> &OwnedFd {
+    fn owned(&self) -> &Arc<OwnedFd> {
         self.fd.as_ref().expect("drop and close are the end")
     }
 }
 
 impl Drop for Descriptor {
     fn drop(&mut self) {
-        if let Some(fd) = self.fd.take()
+        if let Some(fd) = self.fd.take().and_then(Arc::into_inner)
             && current().is_some()
         {
             submit_detached(Close::new(fd, self.disk));
@@ -71,7 +72,20 @@ impl File {
         let fd = submit(Open { path, disk, flags, opened: None }).await.opened.expect("done")?;
         let is_direct = options.direct;
         let is_overwritten = options.dsync;
-        Ok(Self(Rc::new(Descriptor { fd: Some(fd), is_direct, is_overwritten, disk })))
+        Ok(Self(Rc::new(Descriptor { fd: Some(Arc::new(fd)), is_direct, is_overwritten, disk })))
+    }
+
+    pub(crate) fn is_direct(&self) -> bool {
+        self.0.is_direct
+    }
+
+    pub(super) fn disk(&self) -> usize {
+        self.0.disk
+    }
+
+    /// The descriptor, for another thread. It stays open while that thread has it.
+    pub(super) fn shared_fd(&self) -> Arc<OwnedFd> {
+        Arc::clone(self.0.owned())
     }
 
     pub(crate) async fn read_at(&self, buffer: Buffer, offset: u64) -> (io::Result<usize>, Buffer) {
@@ -135,6 +149,7 @@ impl File {
             return Ok(());
         };
         let fd = descriptor.fd.take().expect("drop and close are the end");
+        let Some(fd) = Arc::into_inner(fd) else { return Ok(()) };
         submit(Close::new(fd, descriptor.disk)).await.result
     }
 }

@@ -17,6 +17,7 @@ mod mail;
 mod net;
 mod offload;
 mod op;
+mod page_cache;
 mod panic;
 mod parts;
 mod shard;
@@ -36,6 +37,7 @@ pub(crate) use net::{Connection, Detached, Listener, connect, send_zc_bytes};
 pub(crate) use offload::{
     offload, offload_costly, offload_login, offload_lookup, offload_remote, size_pools,
 };
+pub(crate) use page_cache::write_cached;
 pub(crate) use panic::EndOnPanic;
 pub use panic::end_on_any_panic;
 pub(crate) use shard::{

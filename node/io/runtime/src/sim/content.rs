@@ -52,13 +52,26 @@ pub struct Content {
     pages: BTreeMap<u64, Page>, // A missing page reads as zeros.
     unsettled: BTreeMap<u64, Vec<Version<Option<Page>>>>,
     sizes: Vec<Version<u64>>, // Never empty. The last is `size`.
+    /// The last operation that has left dirty pages in the page cache, until a flush has covered it.
+    cached: Option<u64>,
 }
 
 impl Content {
     /// An empty file.
     pub fn new() -> Self {
         let sizes = vec![Version::new(0, 0)];
-        Self { size: 0, allocated: 0, pages: BTreeMap::new(), unsettled: BTreeMap::new(), sizes }
+        let pages = BTreeMap::new();
+        Self { size: 0, allocated: 0, pages, unsettled: BTreeMap::new(), sizes, cached: None }
+    }
+
+    /// Notes that `operation` has written to the page cache.
+    pub fn cached(&mut self, operation: u64) {
+        self.cached = Some(operation);
+    }
+
+    /// The bytes of the pages that wait in the page cache. The simulated kernel writes them back only for a flush.
+    pub fn dirty_bytes(&self) -> usize {
+        self.cached.map_or(0, |_| self.unsettled.len() * PAGE_BYTES)
     }
 
     /// The size that a running system sees.
@@ -155,6 +168,7 @@ impl Content {
 
     /// Makes everything up to operation `until` durable.
     pub fn flushed(&mut self, until: u64) {
+        self.cached.take_if(|operation| *operation <= until);
         self.unsettled.retain(|_, versions| {
             settle(versions, until);
             versions.len() > 1
@@ -179,6 +193,7 @@ impl Content {
 
     /// Notes that a flush of everything up to operation `until` failed.
     pub fn flush_failed(&mut self, until: u64) {
+        self.cached.take_if(|operation| *operation <= until);
         let pages = self.unsettled.values_mut().flat_map(|versions| versions.iter_mut().skip(1));
         pages.filter(|v| v.operation <= until).for_each(|version| version.lost = true);
         let sizes = self.sizes.iter_mut().skip(1);
@@ -245,6 +260,7 @@ impl Content {
     }
 
     fn settle_size(&mut self, version: usize) {
+        self.cached = None;
         self.size = self.sizes[version].value;
         // What is behind the end of the file no longer belongs to it.
         let (edge, from) = split(self.size);

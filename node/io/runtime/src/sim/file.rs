@@ -18,6 +18,10 @@ use std::rc::Rc;
 
 /// How long an operation takes on a hanging disk: a century, longer than any test.
 const HANGS_NANOS: u64 = 100 * 365 * 86_400 * 1_000_000_000;
+/// The page cache takes this much of a file without the drive. Then the kernel throttles the writer.
+const DIRTY_BYTES_MAX: usize = 4 << 20;
+/// The least and the most time of a write to the page cache.
+const CACHED_NANOS: (u64, u64) = (2_000, 20_000);
 
 /// An open file.
 #[derive(Clone)]
@@ -78,10 +82,27 @@ impl File {
         let open = Rc::clone(&self.0);
         let len = parts.iter().map(|part| part.len() as u64).sum();
         carry(async move {
-            open.write(parts, offset).await?;
+            open.write(parts, offset, false).await?;
             if dsync { open.sync(Some((offset, len))).await } else { Ok(()) }
         })
         .await
+    }
+
+    /// As `crate::write_cached`. A drive that stalls or hangs delays these writes only once their file has many dirty pages.
+    pub async fn write_cached(writes: Vec<(Self, Vec<Bytes>, u64)>) -> Vec<io::Result<()>> {
+        carry(async move {
+            let mut results = Vec::new();
+            for (Self(open), parts, offset) in writes {
+                results.push(open.write(parts, offset, true).await);
+            }
+            results
+        })
+        .await
+    }
+
+    /// As `crate::File::is_direct`.
+    pub fn is_direct(&self) -> bool {
+        self.0.options.direct
     }
 
     /// As `crate::File::datasync`. It does the same as `sync`, because only the metadata that is needed to read
@@ -211,10 +232,17 @@ impl Open {
         })
     }
 
-    async fn write(&self, parts: Vec<Bytes>, offset: u64) -> io::Result<()> {
+    async fn write(&self, parts: Vec<Bytes>, offset: u64, is_cached: bool) -> io::Result<()> {
         self.may_write(&parts, offset)?;
         let len: u64 = parts.iter().map(|part| part.len() as u64).sum();
-        let (before, after) = self.delays(false);
+        let dirty_bytes =
+            with(|state| state.machines[self.machine].disk.file(self.inode).content.dirty_bytes());
+        assert!(!self.options.direct || dirty_bytes == 0, "{} is written in both ways", self.path);
+        let (before, after) = if is_cached && dirty_bytes < DIRTY_BYTES_MAX {
+            (with(|state| state.rng.between(CACHED_NANOS.0, CACHED_NANOS.1)), 0)
+        } else {
+            self.delays(false)
+        };
         let key = with(|state| {
             state.moment(self.machine);
             let key = state.number();
@@ -259,6 +287,9 @@ impl Open {
         let operation = with(|state| {
             let operation = self.apply(state, &parts, offset, (first % len.max(1), len));
             state.machines[self.machine].writing.remove(&key);
+            if is_cached {
+                state.machines[self.machine].disk.file(self.inode).content.cached(operation);
+            }
             state.event(self.machine, Kind::Write, [self.inode, offset, len]);
             operation
         });

@@ -56,6 +56,24 @@ fn direct_files_are_written_read_reserved_and_cut() {
 }
 
 #[test]
+fn each_write_to_the_page_cache_has_its_own_result() {
+    on_one_shard(|| async {
+        let folder = Folder::new("cached");
+        let path = folder.join("file");
+        let writable = File::open(&path, NEW).await.unwrap();
+        let read_only = File::open(&path, OpenOptions::default()).await.unwrap();
+        // More parts than one system call takes (1024), some of them empty.
+        let parts: Vec<_> = (0..3000).map(|i| Bytes::from(vec![i as u8; i % 7])).collect();
+        let want = parts.concat();
+        let write = |file| flowstone_runtime::CachedWrite { file, parts: parts.clone(), offset: 3 };
+        let results =
+            flowstone_runtime::write_cached(vec![write(read_only), write(writable)]).await;
+        assert!(matches!(results[..], [Err(_), Ok(())]), "{results:?}");
+        assert_eq!(fs::read(&path).await.unwrap()[3..], want);
+    });
+}
+
+#[test]
 fn buffered_files_take_any_bytes() {
     on_one_shard(|| async {
         let folder = Folder::new("buffered");

@@ -323,6 +323,9 @@ macro_rules! histories {
 }
 
 histories! {
+    a_written_topic_outlasts_the_power_cut_of_its_leader_and_changes_of_its_mode:
+        "three-nodes short-timeouts plain written acks-all idempotent; +2000 cut-power leader plain 1000; \
+         +500 switch-durability leader plain 1; +500 switch-durability leader plain 1; +9000 cut-power leader plain 1000",
     no_id_names_two_schemas_through_kills_and_moves:
         "three-nodes short-timeouts plain acks-all quiet registry; +500 pause leader plain 5000; +6000 move-leader leader plain 1; \
          +1000 kill leader plain 2000",

@@ -1,5 +1,6 @@
 //! Logs that follow a leader, without connections: they copy, lose batches by order, begin anew, and keep what was
-//! durable through every kind of end.
+//! durable through every kind of end. In half of the runs, they change between `flushed` and `written`. A power cut must
+//! then leave a prefix that has all flushed batches.
 
 mod model;
 
@@ -13,8 +14,8 @@ use flowstone_batch::{BatchBuilder, ControlType, EndTxnMarker};
 use flowstone_runtime::sim::{Control, MachineId, World};
 use flowstone_runtime::{random_u64, sleep, spawn, wall_clock};
 use flowstone_store::{
-    CopyError, Log, LogConfig, LogDir, LogSpec, LogState, ReadError, StorageError, Store,
-    Whereabouts,
+    CopyError, Durability, Log, LogConfig, LogDir, LogSpec, LogState, ReadError, StorageError,
+    Store, Whereabouts,
 };
 use flowstone_types::{LeaderEpoch, Offset, PartitionId, ProducerId, Uuid};
 
@@ -33,7 +34,8 @@ const PRODUCERS: u64 = 4;
 struct Outside {
     control: Control,
     machine: MachineId,
-    config: Arc<LogConfig>,
+    config: LogConfig,
+    changes_mode: bool,
     direct_io: bool,
     value_bytes_max: u64,
     logs: Vec<Followed>,
@@ -65,10 +67,11 @@ pub fn play(world: &World) -> Stats {
     let outside = Rc::new(Outside {
         control: control.clone(),
         machine,
-        config: Arc::new(config),
+        config,
         direct_io: draw(4) > 0,
         value_bytes_max: 20 << draw(8),
         logs: (0..=draw(5)).map(followed).collect(),
+        changes_mode: draw(2) == 0,
         is_over: Cell::new(false),
         copied: Cell::new(0),
         commits: Commits::default(),
@@ -109,7 +112,7 @@ async fn run(outside: &Rc<Outside>) -> Result<(), StorageError> {
         let spec = LogSpec {
             topic: "copy".into(),
             id: PartitionId { topic: Uuid(42), index: index as i32 },
-            config: Arc::clone(&outside.config),
+            config: outside.config_of(&followed.model.borrow()),
             leader_epoch: LeaderEpoch::NONE,
             whereabouts: Whereabouts::Untold,
         };
@@ -140,6 +143,11 @@ async fn read(log: &Log) -> Result<Option<Seen>, StorageError> {
 }
 
 impl Outside {
+    fn config_of(&self, model: &Model) -> Arc<LogConfig> {
+        let durability = if model.is_written { Durability::Written } else { Durability::Flushed };
+        Arc::new(LogConfig { durability, ..self.config.clone() })
+    }
+
     /// Gives a log orders for as long as it takes them.
     async fn follow(&self, index: usize, log: &Log, told: &Told) -> Result<(), StorageError> {
         let model = &*self.logs[index].model;
@@ -186,6 +194,12 @@ impl Outside {
                         log.durable_end() >= end || !matches!(log.state(), LogState::Online)
                     })
                     .await;
+                }
+                15 if self.changes_mode => {
+                    model.borrow_mut().change_mode();
+                    let config = self.config_of(&model.borrow());
+                    self.control.note(format_args!("copy-{index}: {:?}", config.durability));
+                    log.reconfigure(config);
                 }
                 _ => self.copy(index, log, drawn / 32),
             }

@@ -31,7 +31,13 @@ pub struct Model {
     /// Where the log ends.
     end: Offset,
     /// Everything below was reported durable.
+    acknowledged: Offset,
+    /// Everything below must outlast a power cut.
     durable: Offset,
+    /// Whether the log's mode is `written`.
+    pub is_written: bool,
+    /// The log's end when its mode last changed. Earlier batches may be reported as in the earlier mode.
+    mode_from: Offset,
     /// Records below were deleted.
     start: Offset,
     /// Records below were to be deleted: where they are back after a crash, their epochs may be forgotten.
@@ -58,14 +64,23 @@ impl Model {
     pub fn durable(&mut self, end: Offset) {
         if self.order.is_none() {
             assert!(end <= self.end, "{end} is durable, and the log ends at {}", self.end);
-            self.durable = self.durable.max(end);
+            self.acknowledged = self.acknowledged.max(end);
+            if !self.is_written && end > self.mode_from {
+                self.durable = self.durable.max(end);
+            }
         }
+    }
+
+    /// The log changes between `flushed` and `written`.
+    pub const fn change_mode(&mut self) {
+        self.is_written = !self.is_written;
+        self.mode_from = self.end;
     }
 
     /// Everything durable is committed; returns up to where.
     pub fn commit(&mut self) -> Offset {
-        self.high_watermark = self.high_watermark.max(self.durable);
-        self.durable
+        self.high_watermark = self.high_watermark.max(self.acknowledged);
+        self.acknowledged
     }
 
     /// Records below `start` were deleted.
@@ -92,19 +107,26 @@ impl Model {
                     self.keep_below(to);
                     self.end = to;
                     self.durable = to;
+                    self.acknowledged = to;
+                    self.mode_from = Offset::ZERO;
                     self.start = self.start.min(to);
                     self.high_watermark = self.high_watermark.min(to);
                 }
             }
             Some(Order::StartAt(base)) => {
-                *self = Self { epoch: self.epoch, ..Self::default() };
+                *self = self.emptied();
                 self.end = base;
                 self.durable = base;
+                self.acknowledged = base;
                 self.start = base;
                 self.high_watermark = base;
             }
             None => {}
         }
+    }
+
+    fn emptied(&self) -> Self {
+        Self { epoch: self.epoch, is_written: self.is_written, ..Self::default() }
     }
 
     fn keep_below(&mut self, end: Offset) {
@@ -143,7 +165,7 @@ impl Model {
                 assert!(end >= least, "{least} was durable and to stay, the log ends at {end}");
             }
             Some(Order::StartAt(base)) if seen.bytes.is_empty() => {
-                *self = Self { epoch: self.epoch, end, high_watermark: end, ..Self::default() };
+                *self = Self { end, high_watermark: end, ..self.emptied() };
                 self.start = start.min(base);
             }
             Some(Order::StartAt(_)) => {}
@@ -152,6 +174,8 @@ impl Model {
         self.keep_below(end);
         self.end = end;
         self.durable = end;
+        self.acknowledged = end;
+        self.mode_from = Offset::ZERO;
         self.begun = None;
         let stored = log.stored_high_watermark();
         let highest = self.high_watermark.max(start);

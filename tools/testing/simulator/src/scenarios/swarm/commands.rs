@@ -27,6 +27,7 @@ use crate::scenarios::cluster::DATA;
 
 /// The topic of a flood.
 pub const BULK: &str = "bulk";
+const DURABILITY: &str = "flowstone.durability";
 const TIMEOUT_MS: i32 = 1_000;
 /// Longer than a hand-over to followers that lag, and shorter than a client waits.
 const ELECTION_TIMEOUT_MS: i32 = 1_400;
@@ -69,8 +70,9 @@ async fn create(run: &Run, name: &str) {
     let for_mirror = is_mirrored.then_some(("delete.retention.ms", "3600000"));
     // Otherwise the topic inherits it, and a restore must not fall back to the default of another cluster.
     let retention = (!run.has("live-backup")).then_some(("retention.ms", "-1"));
-    let all: Vec<_> =
-        own.iter().copied().chain(unclean).chain(for_mirror).chain(retention).collect();
+    let written = run.has("written").then_some((DURABILITY, "written"));
+    let chosen = [unclean, for_mirror, retention, written].into_iter().flatten();
+    let all: Vec<_> = own.iter().copied().chain(chosen).collect();
     let partitions = run.partition_counts.borrow()[name];
     let replicas = run.site().brokers().count() - usize::from(run.has("spare-broker"));
     let name = name.to_owned();
@@ -389,6 +391,16 @@ pub async fn switch_tiering(run: &Run, _: Step) -> Option<()> {
         }
         reached(Irreversible::EndOfTiering);
     }
+    Some(())
+}
+
+/// Changes a topic from `written` to `flushed`, or back.
+pub async fn switch_durability(run: &Run, step: Step) -> Option<()> {
+    let resource = flowstone_metadata::ConfigResource::topic(step.topic);
+    let is_written = run.site().image().config(&resource, DURABILITY) == Some("written");
+    let mode = if is_written { "flushed" } else { "written" };
+    run.tell(format_args!("make {} {mode}", step.topic));
+    configure(run, step.topic, &[(DURABILITY, mode)]).await;
     Some(())
 }
 

@@ -295,7 +295,16 @@ pub fn kill(run: &Run, step: Step) -> Option<()> {
     strike(run, step, Harm::Down).map(|member| run.crash(member))
 }
 
+/// With `written` topics, Apache Kafka is certain to lose nothing only if the other replicas have all records, and two of them
+/// are required. Otherwise the node is only killed. The scenario `follower` cuts the power of a single log.
 pub fn cut_power(run: &Run, step: Step) -> Option<()> {
+    let has_other_copies = run.site().brokers().count() >= 3
+        && !["min-isr-1", "spare-broker", "unclean-elections"].iter().any(|row| run.has(row))
+        && run.calm_at.get() > run.disturbed_at.get()
+        && !run.had_fault();
+    if run.has("written") && !has_other_copies {
+        return kill(run, step);
+    }
     strike(run, step, Harm::Down).map(|member| run.cut_power(member))
 }
 

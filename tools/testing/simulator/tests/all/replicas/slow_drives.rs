@@ -71,3 +71,27 @@ fn a_request_waits_for_the_drives_once() {
         assert!(waits.iter().zip(budgets).all(|(wait, budget)| *wait <= budget), "{waits:?}");
     });
 }
+
+/// The page cache takes the records, so only a test write shows that the disk hangs.
+#[test]
+fn the_leader_of_a_written_topic_goes_on_through_a_stall_and_leaves_a_disk_that_hangs() {
+    Cluster::with(async |cluster| {
+        assert!(cluster.configure(2, "flowstone.durability", "written").await);
+        sleep(Duration::from_secs(1)).await;
+        assert!(cluster.produce(1_000).await);
+        let (leader, _) = cluster.led().await;
+        let machine = cluster.broker(leader).unwrap().0.machine;
+        sleep(Duration::from_secs(1)).await;
+        for path in ["/t-0/", flowstone_log::names::RESERVE] {
+            cluster.control.hang(machine, path);
+        }
+        let began = now();
+        while now().since(began) < Duration::from_secs(2) {
+            assert!(cluster.produce(100).await);
+            sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(cluster.led().await.0, leader);
+        cluster.until("another broker leads", async |it| it.led().await.0 != leader).await;
+        assert!(now().since(began) < Duration::from_secs(15));
+    });
+}
