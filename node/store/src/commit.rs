@@ -34,9 +34,10 @@ use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::drive::Drive;
 use crate::journal::{Journal, Piece};
-use crate::log::{Inner, State};
+use crate::log::{Inner, Pending, State};
 use crate::progress::Meter;
 use crate::tail::Run;
+use crate::write::WRITE_BYTES_MAX;
 use group::Member;
 use preparation::Preparations;
 
@@ -257,7 +258,8 @@ impl Committer {
         if state.awaits_segment() && self.journal.is_enabled() && log.may_journal_early(state) {
             return Some(Route::Journal);
         }
-        let route = if state.begins_with_batch() {
+        let first = state.pending.front().and_then(Pending::batch);
+        let route = if first.is_some_and(|batch| batch.bytes.len() <= WRITE_BYTES_MAX) {
             self.route_of(state, state.room_waiting as u64, state.unwritten_bytes())
         } else {
             Route::Segments
@@ -429,7 +431,8 @@ impl Committer {
             written_bytes: disk.written_bytes.get(),
             zero_bytes: self.journal.prepared_bytes(),
         };
-        if let Some(route) = self.routing.borrow_mut().report(&mut router, totals, now) {
+        let overlaps = self.groups.borrow().has_room_to_overlap();
+        if let Some(route) = self.routing.borrow_mut().report(&mut router, totals, overlaps, now) {
             stats.switches += 1;
             let dir = self.journal.dir().display();
             tracing::debug!(%dir, ?route, "medium writes change their route");

@@ -55,6 +55,8 @@ pub(crate) struct Piece {
     pub checksum: u32,
     /// The files of the log that a replay may have to create.
     pub missing: Missing,
+    /// Whether the batches are copied into their frame. Otherwise the frame has the run's own pages.
+    pub is_copied: bool,
 }
 
 /// The journal.

@@ -65,6 +65,11 @@ impl Groups {
         self.of(route).overlap.is_on()
     }
 
+    /// Whether the drive's latency is its limit: its writes are slow, and do not slow each other down.
+    pub const fn has_room_to_overlap(&self) -> bool {
+        self.journal.overlap.is_on() || self.segments.overlap.is_on()
+    }
+
     /// If a group for the journal is in flight: the earliest time at which the next one may begin.
     pub fn journal_due(&self) -> Option<Instant> {
         (self.journal.groups > 0).then_some(self.journal_due)

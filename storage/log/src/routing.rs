@@ -1,7 +1,10 @@
 //! Decides whether a log's waiting batches go to the journal or directly to their segment.
 //!
-//! Small writes always go to the journal, and large writes never. For medium writes the better route depends on the disk and
-//! the load: the journal writes each byte twice, and the segments cost one flush for each log. So the router measures.
+//! Small writes always go to the journal. For medium writes the better route depends on the disk and the load: the journal
+//! writes each byte twice, and the segments cost one flush for each log. So the router measures.
+//!
+//! Large writes go to the segments. They count as medium while the disk's latency is its limit, so that its writes overlap
+//! (`overlap.rs`). The journal then saves them the waits for the file system's own log.
 //!
 //! While few bytes wait for the disk, medium writes go to the journal, which has the lowest latency. Under load they take the
 //! preferred route, and now and then the other route for a trial. The route with the shorter wait becomes the preferred one.
@@ -23,14 +26,24 @@ const WINDOW_BACKLOGS_MIN: u128 = 2;
 /// grows while the trials lose. At its longest, trials take under 1 % of the time.
 const PAUSE_WINDOWS_MIN: u32 = 16;
 const PAUSE_WINDOWS_MAX: u32 = 256;
+/// The first trial comes sooner, because the preferred route is only a guess until then.
+const FIRST_PAUSE_WINDOWS: u32 = 4;
 /// How many windows a trial waits for the logs to change their route.
 const TRIAL_WINDOWS_MAX: u32 = 16;
+/// How many windows a trial must win. One window can be luck. The first one that it loses ends the trial.
+const TRIAL_WINS: u32 = 2;
 /// A medium write goes to its segment only if the log's bytes that are only in the journal are at
 /// most this multiple of the write's size. Those bytes must reach the segment first, so the
 /// producer would wait for them too.
 const UNWRITTEN_FACTOR_MAX: u64 = 4;
 /// Once a log has this many bytes that are only in the journal, they are written to its segment.
 const WRITE_BACK_BYTES: u64 = 1 << 20;
+/// Large writes load a disk from this fraction of the usual backlog on, because one of them can keep it busy.
+const LARGE_BACKLOG_DIVISOR: u64 = 4;
+/// A run below this size is always copied into its frame. That costs less than writing the rest of its pages.
+const COPIED_BYTES: u64 = 8 << 10;
+/// The same on a busy disk. In its own pages, a run takes 4 KiB more of the bandwidth on average.
+const BUSY_COPIED_BYTES: u64 = 64 << 10;
 
 /// Where batches become durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -99,6 +112,8 @@ pub struct Routing {
     /// The shard's counters at that report.
     reported: DiskTotals,
     medium: MediumBytes,
+    /// Whether large writes count as medium, as of that report.
+    overlaps: bool,
 }
 
 /// Bytes of medium writes.
@@ -106,6 +121,8 @@ pub struct Routing {
 struct MediumBytes {
     journal: u64,
     segments: u64,
+    /// The part of both that large writes have.
+    large: u64,
 }
 
 /// Chooses the route of one disk's medium writes.
@@ -125,7 +142,11 @@ pub struct Router {
 enum Phase {
     Quiet,
     Loaded,
-    Trial { windows: u32 },
+    Trial {
+        windows: u32,
+        /// How many of those windows the tried route has won.
+        wins: u32,
+    },
 }
 
 /// What the shards have reported since a measurement began.
@@ -148,10 +169,22 @@ impl DiskTotals {
     /// The work that was done: a byte counts when it is durable, and again when it is in its segment.
     ///
     /// New journal files are filled with zeros, which is a one-time cost. So those zeros count as
-    /// progress, in place of the segment writes that the disk could have done meanwhile.
-    fn progress(&self) -> u64 {
-        let unwritten = self.durable_bytes.saturating_sub(self.written_bytes);
-        self.durable_bytes + self.written_bytes + self.zero_bytes.min(unwritten)
+    /// progress, in place of the frames and segment writes that the disk could have done meanwhile.
+    const fn progress(&self) -> u64 {
+        self.durable_bytes + self.written_bytes + self.zero_bytes
+    }
+}
+
+impl Window {
+    /// Whether the disk still writes back what the journal has left. That would flatter the segments.
+    const fn flatters(&self, route: Route) -> bool {
+        let DiskTotals { durable_bytes, written_bytes, .. } = self.totals;
+        matches!(route, Route::Segments) && 4 * written_bytes > 5 * durable_bytes
+    }
+
+    /// Whether the window is a fair measurement of this route.
+    const fn shows(&self, route: Route) -> bool {
+        self.medium.on(route) >= 3 * self.medium.on(route.other()) && !self.flatters(route)
     }
 }
 
@@ -174,11 +207,12 @@ impl Route {
     }
 
     /// The cost of a route with this wait. The journal wears the disk twice as fast, so it must be
-    /// clearly faster to win.
+    /// a tenth faster to win. It never gets more than half of the bandwidth, so a larger margin would
+    /// leave a third of it to the segments.
     const fn cost(self, wait_nanos: u128) -> u128 {
         match self {
-            Self::Journal => wait_nanos * 5,
-            Self::Segments | Self::PageCache => wait_nanos * 4,
+            Self::Journal => wait_nanos * 11,
+            Self::Segments | Self::PageCache => wait_nanos * 10,
         }
     }
 }
@@ -187,12 +221,13 @@ impl Routing {
     /// The routing of a shard that has not reported yet.
     pub fn new(limits: RouteLimits) -> Self {
         let (reported, medium) = Default::default();
-        Self { limits, current: Route::Journal, reported, medium }
+        Self { limits, current: Route::Journal, reported, medium, overlaps: false }
     }
 
     /// The route of a write of `bytes`, to a log with `unwritten_bytes` that are only in the journal.
+    /// The write's first batch fits into a frame.
     pub const fn route(&self, bytes: u64, unwritten_bytes: u64) -> Route {
-        if bytes >= self.limits.large_bytes {
+        if bytes >= self.limits.large_bytes && !self.overlaps {
             Route::Segments
         } else if self.is_medium(bytes) && unwritten_bytes <= UNWRITTEN_FACTOR_MAX * bytes {
             self.current
@@ -205,7 +240,15 @@ impl Routing {
     /// so if it has enough for a large write, or if its next write should go to the segment.
     pub fn wants_write_back(&self, bytes: u64, unwritten_bytes: u64) -> bool {
         unwritten_bytes >= WRITE_BACK_BYTES
+            || bytes >= self.limits.large_bytes
             || (self.is_medium(bytes) && self.current == Route::Segments)
+    }
+
+    /// Whether a run of `bytes` is copied into its frame, while `waiting_bytes` wait for the disk.
+    /// Otherwise the journal writes the run's own pages.
+    pub const fn copies(&self, bytes: u64, waiting_bytes: u64) -> bool {
+        let is_busy = waiting_bytes >= self.limits.backlog_bytes / 2;
+        bytes < if is_busy { BUSY_COPIED_BYTES } else { COPIED_BYTES }
     }
 
     /// Notes the route that a write of `bytes` took. Returns whether it was a medium write on the current route.
@@ -218,29 +261,35 @@ impl Routing {
             Route::Segments => self.medium.segments += bytes,
             Route::PageCache => {}
         }
+        if bytes >= self.limits.large_bytes {
+            self.medium.large += bytes;
+        }
         route == self.current
     }
 
-    /// Tells the disk's router of the shard's counters, which only grow. Returns the route of medium writes if it has changed
-    /// for this shard.
+    /// Tells the disk's router of the shard's counters, which only grow. `overlaps` says whether the shard's group commits
+    /// overlap. Returns the route of medium writes if it has changed for this shard.
     pub fn report(
         &mut self,
         router: &mut Router,
         totals: DiskTotals,
+        overlaps: bool,
         now: Instant,
     ) -> Option<Route> {
+        self.overlaps = overlaps;
         let window = &mut router.window;
         window.totals.add_growth(&replace(&mut self.reported, totals), &totals);
         let medium = take(&mut self.medium);
         window.medium.journal += medium.journal;
         window.medium.segments += medium.segments;
+        window.medium.large += medium.large;
         router.measure(&self.limits, now);
         let route = router.current();
         (replace(&mut self.current, route) != route).then_some(route)
     }
 
     const fn is_medium(&self, bytes: u64) -> bool {
-        self.limits.small_bytes <= bytes && bytes < self.limits.large_bytes
+        self.limits.small_bytes <= bytes && (bytes < self.limits.large_bytes || self.overlaps)
     }
 }
 
@@ -251,8 +300,8 @@ impl Default for Router {
             phase: Phase::Quiet,
             preferred: Route::Segments,
             cost: None,
-            pause_windows: PAUSE_WINDOWS_MIN,
-            windows_to_trial: PAUSE_WINDOWS_MIN,
+            pause_windows: FIRST_PAUSE_WINDOWS,
+            windows_to_trial: FIRST_PAUSE_WINDOWS,
             window: Window::default(),
         }
     }
@@ -276,7 +325,9 @@ impl Router {
         }
         let totals = self.window.totals;
         let backlog_bytes = totals.backlog_byte_nanos / elapsed.as_nanos();
-        if backlog_bytes < u128::from(limits.backlog_bytes) {
+        let is_large = 2 * self.window.medium.large > totals.durable_bytes;
+        let loaded_bytes = limits.backlog_bytes / if is_large { LARGE_BACKLOG_DIVISOR } else { 1 };
+        if backlog_bytes < u128::from(loaded_bytes) {
             if matches!(self.phase, Phase::Trial { .. }) {
                 self.end_trial(true); // The backlog went away on the route that was tried.
             }
@@ -293,23 +344,36 @@ impl Router {
     fn end_loaded_window(&mut self, cost: u128) {
         match self.phase {
             Phase::Quiet => (self.phase, self.cost) = (Phase::Loaded, None),
+            Phase::Loaded if self.window.flatters(self.preferred) => {}
             Phase::Loaded => {
-                self.cost = Some(self.cost.map_or(cost, |average| (3 * average + cost) / 4));
+                self.cost = Some(self.cost.map_or(cost, |average| (7 * average + cost) / 8));
                 self.windows_to_trial -= 1;
                 if self.windows_to_trial == 0 {
-                    self.phase = Phase::Trial { windows: 1 };
+                    self.phase = Phase::Trial { windows: 1, wins: 0 };
                 }
             }
-            Phase::Trial { windows } => {
-                let medium = self.window.medium;
-                let tried = self.current();
-                let has_changed_over = medium.on(tried) >= 3 * medium.on(self.preferred);
-                if has_changed_over || windows == TRIAL_WINDOWS_MAX {
-                    self.end_trial(has_changed_over && Some(cost) < self.cost);
-                } else {
-                    self.phase = Phase::Trial { windows: windows + 1 };
-                }
+            Phase::Trial { windows, wins } => self.end_trial_window(cost, windows, wins),
+        }
+    }
+
+    fn end_trial_window(&mut self, cost: u128, windows: u32, wins: u32) {
+        if self.window.shows(self.current()) {
+            let has_won = Some(cost) < self.cost;
+            if has_won && wins + 1 < TRIAL_WINS {
+                self.phase = Phase::Trial { windows, wins: wins + 1 };
+            } else {
+                self.end_trial(has_won);
             }
+            return;
+        }
+        // A journal that grows will take the writes soon. That time does not count, unless the disk
+        // does clearly less work meanwhile.
+        let is_growing = self.current() == Route::Journal && self.window.totals.zero_bytes > 0;
+        let is_losing = self.cost.is_some_and(|preferred| 4 * cost > 5 * preferred);
+        if is_growing && is_losing || windows == TRIAL_WINDOWS_MAX {
+            self.end_trial(false);
+        } else if !is_growing {
+            self.phase = Phase::Trial { windows: windows + 1, wins };
         }
     }
 
@@ -326,5 +390,7 @@ impl Router {
     }
 }
 
+#[cfg(test)]
+mod drive_model;
 #[cfg(test)]
 mod tests;

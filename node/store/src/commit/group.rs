@@ -138,7 +138,9 @@ impl Committer {
         for Member { log, run, checksum, missing } in members.drain(..) {
             match run.zip(checksum) {
                 Some((run, checksum)) if log.state.borrow().may_journal(&run) => {
-                    pieces.push(Piece { log, run, checksum, missing });
+                    let waiting_bytes = log.disk().room.used() as u64;
+                    let is_copied = self.routing.borrow().copies(run.len() as u64, waiting_bytes);
+                    pieces.push(Piece { log, run, checksum, missing, is_copied });
                 }
                 refused => {
                     let bytes = refused.map_or(0, |(run, _)| built_bytes(&run, missing));

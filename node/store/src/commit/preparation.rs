@@ -11,6 +11,7 @@ use super::group::{Member, is_due};
 use crate::error::StorageError;
 use crate::log::Inner;
 use crate::tail::Run;
+use crate::write::WRITE_BYTES_MAX;
 
 /// The preparations of one committer.
 pub(super) struct Preparations {
@@ -48,11 +49,12 @@ pub(super) async fn prepare(log: Rc<Inner>) {
     committer.meter.end(began, committer.stats.borrow().bytes);
     let run = built.inspect_err(|error| log.trouble(error)).ok().flatten();
     let mut state = log.state.borrow_mut();
-    let without_run = if state.page_cache.is_used { Route::PageCache } else { Route::Segments };
-    let route = run.as_ref().map_or(without_run, |run| {
-        let bytes = run.len() as u64;
-        committer.route_of(&state, bytes, state.unwritten_bytes() - bytes)
-    });
+    let unjournaled = if state.page_cache.is_used { Route::PageCache } else { Route::Segments };
+    let route =
+        run.as_ref().filter(|run| run.len() <= WRITE_BYTES_MAX).map_or(unjournaled, |run| {
+            let bytes = run.len() as u64;
+            committer.route_of(&state, bytes, state.unwritten_bytes() - bytes)
+        });
     if run.is_none() {
         state.has_all();
     }

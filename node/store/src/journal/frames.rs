@@ -15,9 +15,6 @@ const _: () = assert!(FRAME_ALIGN_BYTES == PAGE_BYTES, "a frame is whole pages")
 
 /// Bytes of a frame, as long as no single run is larger.
 const FRAME_BYTES: usize = 1 << 20;
-/// A run of that many bytes goes into a frame with its own pages, uncopied; copying a shorter one costs
-/// less than writing the rest of its pages.
-const PAGED_BYTES_MIN: usize = 8 << 10;
 /// The size of a [`FrameBuffer`]. In a larger frame, the padding costs little beside the copies.
 const KEPT_BYTES: usize = 16 << 10;
 
@@ -67,8 +64,8 @@ impl Layout {
         let heads = FRAME_HEAD_BYTES + heads;
         let mut copied = heads;
         let mut pages = 0;
-        for Piece { run, .. } in pieces {
-            if run.len() < PAGED_BYTES_MIN {
+        for Piece { run, is_copied, .. } in pieces {
+            if *is_copied {
                 copied += run.len();
             } else {
                 pages += run.page_range().len();
@@ -139,7 +136,7 @@ pub(super) fn frame(
 ) {
     let layout = Layout::of(pieces);
     parts.push(kept.padded(layout.padded, |head| write_head(pieces, &layout, stamp, head)));
-    let paged = pieces.iter().filter(|piece| piece.run.len() >= PAGED_BYTES_MIN);
+    let paged = pieces.iter().filter(|piece| !piece.is_copied);
     parts.extend(paged.map(|piece| piece.run.pages.slice(piece.run.page_range())));
 }
 
@@ -151,7 +148,7 @@ fn write_head(pieces: &[Piece], layout: &Layout, stamp: Stamp, head: &mut Buffer
     let mut copied_at = heads;
     let mut paged_at = padded;
     for piece in pieces {
-        let at = if piece.run.len() < PAGED_BYTES_MIN {
+        let at = if piece.is_copied {
             copied_at += piece.run.len();
             copied_at - piece.run.len()
         } else {
@@ -169,7 +166,7 @@ fn write_head(pieces: &[Piece], layout: &Layout, stamp: Stamp, head: &mut Buffer
         let mark = |piece: &Piece| Some(piece.missing.mark()?.encode(piece.log.partition));
         pieces.iter().filter_map(mark).for_each(|mark| head.extend_from_slice(&mark));
     }
-    for piece in pieces.iter().filter(|piece| piece.run.len() < PAGED_BYTES_MIN) {
+    for piece in pieces.iter().filter(|piece| piece.is_copied) {
         head.extend_from_slice(piece.run.batches());
     }
     assert_eq!(head.len(), copied, "the frame follows its layout");
@@ -186,7 +183,7 @@ impl Piece {
 
     /// Bytes of its run in a frame.
     fn content_bytes(&self) -> usize {
-        if self.run.len() < PAGED_BYTES_MIN { self.run.len() } else { self.run.page_range().len() }
+        if self.is_copied { self.run.len() } else { self.run.page_range().len() }
     }
 
     fn place(&self) -> Place<'_> {

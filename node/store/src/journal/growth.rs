@@ -10,8 +10,10 @@ use std::rc::Rc;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flowstone_log::journal::size::Limits;
 use flowstone_log::names;
+use flowstone_log::scheduling::Class;
 use flowstone_log::space::limit;
 use flowstone_runtime::{
     Buffer, File, OpenOptions, deadline, fs, now, random_u64, shard_count, shard_index,
@@ -22,6 +24,8 @@ use crate::dir::lock;
 
 /// The size of one write that fills a file with zeros.
 const ZERO_STEP_BYTES: u64 = 256 << 10;
+/// The most zeros of one write, once they have fallen behind the frames.
+const CATCH_UP_BYTES_MAX: u64 = 8 * ZERO_STEP_BYTES;
 /// Zeros are written this many times as fast as frames. The journal doubles when half of it is left, so 2 would be just in time.
 const ZEROS_FACTOR: u64 = 4;
 /// The longest pause between two steps of zeros: 8 MiB a second.
@@ -104,18 +108,26 @@ impl Journal {
             io::ErrorKind::Unsupported => Ok(()),
             _ => Err(error),
         })?;
-        let appended = self.books.borrow().appended_bytes();
-        for from in (0..bytes).step_by(ZERO_STEP_BYTES as usize) {
-            self.pause_until_appended(appended + from / ZEROS_FACTOR).await;
+        let zeros = zeros();
+        let offered = self.books.borrow().offered_bytes();
+        let mut from = 0;
+        while from < bytes {
+            self.pause_until_offered(offered + from / ZEROS_FACTOR).await;
             if !self.books.borrow().may_grow(now()) {
                 return Ok(None);
             }
-            let to = bytes.min(from + ZERO_STEP_BYTES);
-            self.write_zeros(&file, from, to).await?;
+            let due = (self.books.borrow().offered_bytes() - offered) * ZEROS_FACTOR;
+            let steps = due.saturating_sub(from).min(CATCH_UP_BYTES_MAX) / ZERO_STEP_BYTES;
+            let to = bytes.min(from + steps.max(1) * ZERO_STEP_BYTES);
+            // Commits need zeros that are late. On a slow drive, single steps would never catch up.
+            let class = if steps > 1 { Class::Flush } else { Class::Background };
+            let turn = self.dir.drive().turn(class, (to - from) as usize).await;
+            turn.run(file.write_at(steps_of(&zeros, from, to).collect(), from)).await?;
             self.prepared_bytes.update(|prepared| prepared + to - from);
-            if to == bytes || to.is_multiple_of(UNFLUSHED_BYTES_MAX) {
+            if to == bytes || to / UNFLUSHED_BYTES_MAX > from / UNFLUSHED_BYTES_MAX {
                 file.sync().await?;
             }
+            from = to;
         }
         drop(file);
         fs::sync_dir(self.dir()).await?;
@@ -125,23 +137,35 @@ impl Journal {
     }
 
     pub(super) async fn write_zeros(&self, file: &File, from: u64, to: u64) -> io::Result<()> {
-        let mut zeros = Buffer::with_capacity(ZERO_STEP_BYTES as usize);
-        zeros.extend_with_zeros(ZERO_STEP_BYTES as usize);
-        let zeros = zeros.freeze();
-        for at in (from..to).step_by(ZERO_STEP_BYTES as usize) {
-            let pages = zeros.slice(..ZERO_STEP_BYTES.min(to - at) as usize);
+        let zeros = zeros();
+        for (at, pages) in
+            (from..).step_by(ZERO_STEP_BYTES as usize).zip(steps_of(&zeros, from, to))
+        {
             self.dir.drive().write_in_steps(file, pages, at).await?;
         }
         Ok(())
     }
 
     /// Under load, this returns just after a commit: the moment that is furthest from the next one.
-    async fn pause_until_appended(&self, bytes: u64) {
+    async fn pause_until_offered(&self, bytes: u64) {
         let until = now().after(ZEROS_PAUSE_MAX);
         let is_early = || {
             let books = self.books.borrow();
-            books.had_room() && books.appended_bytes() < bytes
+            books.had_room() && books.offered_bytes() < bytes
         };
         while is_early() && deadline(until, self.changed.notified()).await.is_some() {}
     }
+}
+
+/// A buffer of zeros for one step.
+fn zeros() -> Bytes {
+    let mut zeros = Buffer::with_capacity(ZERO_STEP_BYTES as usize);
+    zeros.extend_with_zeros(ZERO_STEP_BYTES as usize);
+    zeros.freeze()
+}
+
+/// The zeros between two positions, step by step.
+fn steps_of(zeros: &Bytes, from: u64, to: u64) -> impl Iterator<Item = Bytes> {
+    let starts = (from..to).step_by(ZERO_STEP_BYTES as usize);
+    starts.map(move |at| zeros.slice(..ZERO_STEP_BYTES.min(to - at) as usize))
 }

@@ -67,10 +67,10 @@ fn medium_batches_are_written_once_under_load_and_journaled_without() {
         grow_journal(&store).await;
         let latency = (Duration::from_millis(10), Duration::from_millis(12));
         control.set_disk_faults(machine, DiskFaults { latency, ..DiskFaults::default() });
-        // The share of the bytes that the journal takes in half a second.
-        let journaled_percent = async |pause| {
+        // The share of the bytes that the journal takes. The load ends before the router's first trial.
+        let journaled_percent = async |lasts, pause| {
             let before = store.usage().commits;
-            let until = now().after(5 * PAUSE);
+            let until = now().after(lasts);
             while now() < until {
                 round(&logs, 3 * MEDIUM_BYTES).await;
                 sleep(pause).await;
@@ -78,10 +78,10 @@ fn medium_batches_are_written_once_under_load_and_journaled_without() {
             let after = store.usage().commits;
             100 * (after.journaled_bytes - before.journaled_bytes) / (after.bytes - before.bytes)
         };
-        journaled_percent(Duration::ZERO).await;
-        assert_eq!(journaled_percent(Duration::ZERO).await, 0);
-        journaled_percent(PAUSE).await;
-        assert_eq!(journaled_percent(PAUSE).await, 100);
+        journaled_percent(5 * PAUSE, Duration::ZERO).await;
+        assert_eq!(journaled_percent(PAUSE, Duration::ZERO).await, 0);
+        journaled_percent(5 * PAUSE, PAUSE).await;
+        assert_eq!(journaled_percent(5 * PAUSE, PAUSE).await, 100);
         assert_eq!(store.usage().commits.switches, 2);
     });
 }

@@ -73,6 +73,8 @@ pub struct Books<L> {
     demand: Demand,
     /// Whether the last group has fitted into the journal.
     had_room: bool,
+    /// The bytes of all groups that have asked for room.
+    offered_bytes: u64,
     appended_bytes: u64,
     is_growing: bool,
     /// After a full disk, no file is created before this time.
@@ -140,6 +142,7 @@ impl<L> Default for Books<L> {
             groups: 0,
             demand: Demand::default(),
             had_room: false,
+            offered_bytes: 0,
             appended_bytes: 0,
             is_growing: false,
             grow_at: Instant::default(),
@@ -161,6 +164,11 @@ impl<L> Books<L> {
     /// The size of all files.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
+    }
+
+    /// The bytes of all groups that have asked for room, also of those that have got none.
+    pub const fn offered_bytes(&self) -> u64 {
+        self.offered_bytes
     }
 
     /// The bytes of all appends that have ended.
@@ -248,17 +256,18 @@ impl<L> Books<L> {
             return false;
         }
         self.demand.add(bytes, now);
+        self.offered_bytes += bytes;
         let before = self.current;
         let fits = self.choose_file(bytes);
         if self.current != before {
             self.confirm(before);
         }
         self.had_room = fits;
-        if fits && !self.is_half_full() {
+        if fits && self.used_bytes() <= self.bytes() / 2 {
             return true;
         }
         let could_fit = self.files.iter().any(|file| file.takes(PAGE, bytes));
-        let grows_in_time = self.grow(now) && fits;
+        let grows_in_time = self.grow(now) && fits && self.used_bytes() <= self.bytes() / 8 * 7;
         if could_fit && !grows_in_time {
             for at in 0..self.files.len() {
                 let takes_group = fits && at == self.current;
@@ -281,14 +290,14 @@ impl<L> Books<L> {
         chosen.is_some()
     }
 
-    /// Whether more than half of the journal is used. Files that are being emptied count as free.
-    fn is_half_full(&self) -> bool {
+    /// The bytes that take no frames. Files that are being emptied count as free.
+    fn used_bytes(&self) -> u64 {
         let used = |(at, file): (usize, &File<L>)| match at {
             _ if file.phase != Phase::InUse || !file.is_used() => 0,
             _ if at == self.current => file.position,
             _ => file.bytes,
         };
-        self.files.iter().enumerate().map(used).sum::<u64>() > self.bytes() / 2
+        self.files.iter().enumerate().map(used).sum()
     }
 
     /// Asks for another file if the load needs one. Returns whether one is being made.
