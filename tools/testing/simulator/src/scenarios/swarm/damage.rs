@@ -88,6 +88,7 @@ pub async fn damage_batch(run: &Run, step: Step) -> Option<()> {
 
 /// A bit in the header of an old batch changes.
 pub async fn damage_header(run: &Run, step: Step) -> Option<()> {
+    require_other_replica(run)?;
     damage_replica(run, step, async |member, start| {
         let batch = old_batch(run, member, step.partition(), start)?;
         // Most bits are under the checksum, so the others are chosen more often.
@@ -109,6 +110,7 @@ pub async fn damage_header(run: &Run, step: Step) -> Option<()> {
 
 /// An old segment is removed, emptied, or cut within a batch. If all its batches are lost, its transaction index may be lost too.
 pub async fn lose_segment(run: &Run, step: Step) -> Option<()> {
+    require_other_replica(run)?;
     damage_replica(run, step, async |member, start| {
         let OldBatch { path, position, header, .. } =
             old_batch(run, member, step.partition(), start)?;
@@ -191,6 +193,11 @@ async fn damage_replica(
     sleep(UNDISTURBED).await;
     run.until_calm().await;
     Some(())
+}
+
+/// A repair needs another replica. The second site has none, and serves after its promotion.
+fn require_other_replica(run: &Run) -> Option<()> {
+    (run.site().members.len() > 1).then_some(())
 }
 
 /// Gives the step's topic several segments, in a calm cluster. Only `plain` has none by itself.
