@@ -223,7 +223,21 @@ fn add_voter(cluster: &mut Cluster, request: &AddRaftVoterRequest) -> Result<(),
 
 /// Asks the active controller.
 pub fn describe(cluster: &mut Cluster) -> Result<Description, Failure> {
-    Ok(Description::of(&cluster.call_any(|_| Description::request())?)?)
+    let response = cluster.call_any(|_| Description::request())?;
+    Description::of(&response).map_err(Failure::from).or_else(|failure| {
+        let is_follower = failure.is(ErrorCode::NotLeaderOrFollower);
+        is_follower.then(|| describe_at_leader(cluster)).flatten().ok_or(failure)
+    })
+}
+
+/// A controller of Apache Kafka that is not the leader does not forward the request, but names the leader.
+fn describe_at_leader(cluster: &mut Cluster) -> Option<Description> {
+    if !cluster.is_controller_listener().ok()? {
+        return None;
+    }
+    let controllers = cluster.controllers().ok()?;
+    let leader = controllers.addresses.get(&controllers.active)?;
+    Description::of(&cluster.call_at(leader, |_| Description::request()).ok()?).ok()
 }
 
 /// The same, once each voter has fetched since this call, or no longer counts as running. So a voter that has just
