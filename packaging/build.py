@@ -207,7 +207,7 @@ def add_shared_files(tree: Tree, product: Product, work: Path) -> None:
 
     tree.add("usr/share/flowstone/seccomp.json", HERE / "seccomp.json")
     for file in sorted(COLLECTION.rglob("[!.]*")):
-        if file.is_file():
+        if file.is_file() and file.parent.name != "__pycache__":
             tree.add(f"{INSTALLED_COLLECTION}/{file.relative_to(COLLECTION)}", file, EXECUTABLE if os.access(file, os.X_OK) else PLAIN)
     # An installation by hand uses the same two files. server.properties stays as it is, so that an upgrade never replaces it.
     tree.add("usr/share/flowstone/secured.properties", COLLECTION / "playbooks/roles/flowstone/files/secured.properties")

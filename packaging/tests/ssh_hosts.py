@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from types import TracebackType
@@ -90,10 +91,11 @@ def address(number: int) -> str:
 class Hosts:
     """The servers by their numbers, and the computer, as long as the `with` block lasts."""
 
-    def __init__(self, folder: Path, count: int) -> None:
-        """Only the computer sees the repository and the build directory as they change."""
+    def __init__(self, folder: Path, count: int, options: Sequence[str] = ()) -> None:
+        """Only the computer sees the repository and the build directory as they change. `options` are for each server's systemd-nspawn."""
         self.computer = ScratchRoot(folder / "computer", ["--machine=computer", f"--bind-ro={REPO}", f"--bind-ro={BUILD}"])
-        self.servers = {number: ScratchRoot(folder / str(number), [f"--machine=n{number}", f"--bind-ro={LOGIN}"]) for number in range(1, count + 1)}
+        shared = [f"--bind-ro={LOGIN}", *options]
+        self.servers = {number: ScratchRoot(folder / str(number), [f"--machine=n{number}", *shared]) for number in range(1, count + 1)}
 
     def __enter__(self) -> Self:
         """Boots and connects them."""

@@ -1,89 +1,23 @@
-"""The Ansible collection, as the package ships it, with the inventory of docs/install.md. test_machine.py has its steps for disks."""
+"""The Ansible collection, as the package ships it, with the inventory of docs/install.md.
 
-import json
+test_machine.py has its steps for disks, test_migrate.py the migration, and test_playbook_rules.py the rules that need no host.
+"""
+
 import os
 import re
-import shlex
 import shutil
 import subprocess
-import sys
-from contextlib import contextmanager
 
 import manual
 import pytest
-from folders import PACKAGING, TESTS
+from fleet import ADMIN, PROCESS, Fleet
+from folders import PACKAGING
 from manual import VERSION, block, needs_hosts, over_ssh
+from observed import until
 from quick_build import packages, released_packages
-from ssh_hosts import ANSIBLE, SHELL, Hosts, killed_at, name
-
-CREATE_SECRETS = PACKAGING / "ansible/playbooks/roles/flowstone/files/create-secrets"
-ADMIN = "flowstone --command-config secrets/clients/admin.properties"
-PROCESS = "systemctl show --value -p InvocationID flowstone"
+from ssh_hosts import ANSIBLE, Hosts, address, name
 
 pytestmark = pytest.mark.timeout(1800)
-
-
-class Fleet:
-    """The administrator's directory, with everything that Ansible has printed."""
-
-    def __init__(self, hosts):
-        self.hosts, self.run, self.said = hosts, hosts.run, ""
-        self.install, self.options = block("ansible-playbook").strip(), "-vvv --diff"
-        manual.install_the_command(hosts)
-        self.write(re.sub(".*flowstone_disks.*\n", "", block("flowstone_node_id")))
-
-    def write(self, inventory):
-        self.inventory = inventory
-        self.run(f"printf %s {shlex.quote(inventory)} >inventory.yml")
-
-    def add_host(self, number, more=""):
-        self.write(self.inventory.replace("  vars:", f"    {name(number)}: {{flowstone_node_id: {number}, flowstone_rack: a{more}}}\n  vars:"))
-
-    def command(self, playbook):
-        return f"{self.install.removesuffix('install')}{playbook} {self.options}"
-
-    def play(self, playbook):
-        """The names of the tasks that have changed something."""
-        said = self.run(self.command(playbook))
-        self.said += said
-        return {task.split("]")[0] for task in said.split("TASK [flowstone : ")[1:] if "\nchanged: " in task}
-
-    def kill(self, playbook, task):
-        self.said += self.run(f"{shlex.join(killed_at(task))} {self.command(playbook)}")
-
-    def failure(self, playbook):
-        said = self.run(f"if {self.command(playbook)}; then exit 1; fi")
-        self.said += said
-        return said
-
-    def refusal(self, playbook):
-        said = self.failure(playbook)
-        assert "\nchanged: " not in said
-        return said
-
-    def each(self, script, numbers=(1, 2, 3)):
-        return [self.hosts.servers[number].run(script) for number in numbers]
-
-    def ask(self, command):
-        return json.loads(self.run(f"{ADMIN} {command} --json 2>said || {{ cat said; exit 1; }}"))
-
-    def voters(self):
-        return {it["node"]: it["directory"] for it in self.ask("cluster quorum")["replicas"] if it["role"] != "observer"}
-
-    def secrets(self):
-        return re.findall(r"\b[0-9a-f]{48}\b", self.run("grep -r . secrets")) + self.run("sed -s -n 2p secrets/ca.key secrets/hosts/*/node.pem").split()
-
-    @contextmanager
-    def load(self, step):
-        """An application writes meanwhile, and loses nothing. `pytest -s` shows its longest wait."""
-        command = self.hosts.computer.enter(f"{SHELL} '{sys.executable} {TESTS}/steady_client.py'")
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
-            print(file=client.stdin, flush=True)
-            client.stdout.readline()
-            yield
-            wait, records = client.communicate("\n")[0].split("\n", 1)
-        assert client.returncode == 0
-        print(f"\n{step}: the longest wait of {records.strip()} was {wait} s")
 
 
 @pytest.mark.skipif(not ANSIBLE.exists(), reason="needs Ansible")
@@ -92,44 +26,6 @@ def test_ansible_lint_is_content(tmp_path):
     collection = shutil.copytree(PACKAGING / "ansible", tmp_path / "ansible")
     done = subprocess.run(["ansible-lint", "--strict"], cwd=collection, env=env, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
-
-
-def test_secrets_are_created_once_and_certificates_are_checked(tmp_path):
-    def create(*words):
-        done = subprocess.run([CREATE_SECRETS, *words], cwd=tmp_path, capture_output=True, text=True, check=False)
-        return done.stdout.split() if done.returncode == 0 else done.stderr
-
-    planned = create("--dry-run", "one", "a.example.com", "10.0.0.1")
-    assert list(tmp_path.iterdir()) == []
-    assert create("one", "a.example.com", "10.0.0.1") == planned
-    assert {path.stat().st_mode & 0o77 for path in tmp_path.rglob("*")} == {0}
-    assert create("--renew", "30", "one", "a.example.com", "10.0.0.1") == []
-    assert create("--renew", "400", "one", "a.example.com", "10.0.0.1") == ["one/hosts/a.example.com/node.pem", "one/hosts/10.0.0.1/node.pem"]
-
-    # Another cluster gets its certificates from that CA, without the CA's key.
-    keystore = tmp_path / "two/hosts/a.example.com/node.pem"
-    keystore.parent.mkdir(parents=True)
-    shutil.copy(tmp_path / "one/ca.pem", tmp_path / "two")
-    assert "there is no ca.key" in create("two", "a.example.com")
-    shutil.copy(tmp_path / "one/hosts/10.0.0.1/node.pem", keystore)
-    assert "is not valid for a.example.com" in create("two", "a.example.com")
-    right = (tmp_path / "one/hosts/a.example.com/node.pem").read_text()
-    keystore.write_text(right[right.index("-----BEGIN CERT") :])
-    assert "lacks the unencrypted key" in create("two", "a.example.com")
-    keystore.write_text(right)
-    assert "two/hosts/a.example.com/ca.pem" in create("two", "a.example.com")
-
-    assert "replace them yourself: two/hosts/a.example.com/node.pem" in create("--renew", "400", "two", "a.example.com")
-    assert create("--renew", "30", "two", "a.example.com") == []
-
-    (tmp_path / "two/users.properties").unlink()
-    assert "two/users.properties is missing" in create("two", "a.example.com")
-
-
-def test_a_ca_that_expires_before_its_certificates_is_reported(tmp_path):
-    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout ca.key -out ca.pem -subj /CN=short -days 20"
-    subprocess.run(request.split(), cwd=tmp_path, capture_output=True, check=True)
-    assert "the CA expires on" in subprocess.run([CREATE_SECRETS, tmp_path, "a.example.com"], capture_output=True, text=True, check=True).stderr
 
 
 @pytest.mark.whole
@@ -153,6 +49,9 @@ class TestTheLifeOfACluster:
         cluster = fleet.run("cat secrets/cluster-id").strip()
         for task in ("Install the deb", "Write the configuration", "Found the cluster", "Format the new log directories", "Start or restart the service"):
             fleet.kill("install", task)
+        fleet.each("ip rule add dport 9092 prohibit", [2])
+        assert f"This host cannot connect to {name(1)}:9092 (Permission denied)" in fleet.failure("install")
+        fleet.each("ip rule delete dport 9092 prohibit", [2])
         fleet.kill("install", "Add the voter")
         fleet.play("install")
         manual.connect(fleet.hosts)
@@ -175,7 +74,27 @@ class TestTheLifeOfACluster:
         assert "leave --limit out" in fleet.refusal(f"install --limit {name(1)}")
         assert "Keep these directories" in fleet.refusal("""install -e '{"flowstone_log_dirs": ["/var/lib/flowstone/other"]}'""")
         assert "cannot resolve n1.invalid" in fleet.refusal("install -e 'flowstone_host={{inventory_hostname_short}}.invalid'")
-        assert "did you mean log.retention.ms" in fleet.refusal("""configure -e '{"flowstone_config": {"log.retenton.ms": 1}}'""")
+        assert "did you mean log.retention.ms" in fleet.refusal("""configure -e '{"flowstone_host_config": {"log.retenton.ms": 1}}'""")
+        assert "would lose log.retention.hours=72" in fleet.refusal("""configure -e '{"flowstone_config": {"flowstone.cpus": 0}}'""")
+
+    def test_a_second_run_is_refused_while_the_first_runs(self, fleet):
+        plays = "[{import_playbook: flowstone.cluster.upgrade}, {hosts: localhost, gather_facts: false, tasks: [wait_for: {path: /run/go}]}]"
+        first = f"{ANSIBLE}/ansible-playbook -i inventory.yml --limit {name(3)},localhost slow.yml"
+        fleet.run(f"echo '{plays}' >slow.yml; systemd-run --same-dir --setenv=LANG=C.UTF-8 {first}")
+        until(lambda: fleet.each("cat /run/flowstone-playbook", [3]) != [""])
+        assert "runs on this cluster" in fleet.refusal("configure")
+        fleet.run("touch /run/go")
+        until(lambda: fleet.each("cat /run/flowstone-playbook") == 3 * [""])
+
+    def test_a_changed_password_is_applied_and_an_old_one_returns_only_on_request(self, fleet):
+        fleet.run(r"""cp -a secrets old; printf '\357\273\277a\\b"\303\244 $c\r\n' >secrets/clients/shop.password""")
+        assert "Set the new and the changed passwords" in fleet.play("configure")
+        fleet.run("flowstone --command-config secrets/clients/shop.properties topics list")
+        fleet.run("if flowstone --command-config old/clients/shop.properties topics list; then exit 1; fi")
+        fleet.run("cp old/clients/* secrets/clients")
+        assert "has another password for shop" in fleet.refusal("configure")
+        fleet.play("configure -e flowstone_confirm=yes")
+        fleet.run("flowstone --command-config old/clients/shop.properties topics list")
 
     def test_a_changed_key_restarts_each_node_once(self, fleet):
         fleet.write(fleet.inventory + "      log.retention.bytes: 1000000\n      flowstone.metrics.password: hunter2\n      min.insync.replicas: 2\n")
@@ -193,7 +112,7 @@ class TestTheLifeOfACluster:
         before = fleet.each(PROCESS)
         fleet.each("systemctl service-watchdogs no; systemctl kill --signal=STOP flowstone", [3])
         try:
-            said = fleet.refusal("""configure -e '{"flowstone_config": {}, "flowstone_wait": "1s"}'""")
+            said = fleet.refusal("""configure -e '{"flowstone_host_config": {"num.partitions": 5}, "flowstone_wait": "1s"}'""")
         finally:
             fleet.each("systemctl kill --signal=CONT flowstone", [3])
         assert "node 1 cannot stop safely" in said
@@ -210,6 +129,17 @@ class TestTheLifeOfACluster:
         fleet.run("for n in 1 2 3; do openssl s_client -connect n$n.example.com:9092 -CAfile next/ca.pem -verify_return_error </dev/null; done")
         assert fleet.each(PROCESS) == before
         assert [it for it in old_secrets if it in fleet.said] == []
+        assert "would get an older node.pem" in fleet.refusal("configure -e flowstone_secrets_dir=old")
+
+    def test_brokers_replicate_over_a_second_listener(self, fleet):
+        host = address(0).removesuffix("0") + "{{ flowstone_node_id }}"
+        fleet.write(fleet.inventory + f"    flowstone_listeners: [{{name: replication, port: 9094, host: '{host}'}}]\n")
+        switch = "    flowstone_host_config: {inter.broker.listener.name: REPLICATION}\n"
+        with fleet.load("a second listener"):
+            fleet.play("configure")
+            fleet.write(fleet.inventory + switch)
+            fleet.play("configure")
+        assert fleet.each("ss -Htn state established dport 9094 | grep -q . && ! ss -Htn state established dport 9092 | grep .") == 3 * [""]
 
     def test_a_node_is_added_from_a_repository_and_another_is_removed(self, fleet):
         deb = fleet.hosts.servers[4].copy_in(packages(VERSION)["flowstone.deb"])
@@ -219,6 +149,7 @@ class TestTheLifeOfACluster:
         with fleet.load("add_node"):
             fleet.play("add_node -e flowstone_package=flowstone")
         assert list(fleet.voters()) == [1, 2, 3, 4]
+        assert "The quorum will have 4 voters" in fleet.said
         fleet.each("ls -d /var/lib/flowstone/data/orders-*", [4])
 
         with fleet.load("remove_node"):
@@ -242,6 +173,10 @@ class TestTheLifeOfACluster:
         fleet.write(re.sub(".*flowstone_node_id.*\n", "", fleet.inventory))
         fleet.add_host(1)
         assert "was founded before" in fleet.refusal("install")
+        # An installation by hand records no directories.
+        fleet.run("rm secrets/*.formatted")
+        assert "Only the playbook install founds a cluster" in fleet.refusal("add_node")
+        assert f"is also for {name(2)}" in fleet.refusal("install")
 
     def test_no_secret_was_printed_or_logged(self, fleet):
         said = fleet.said + "".join(fleet.each("journalctl", [1, 2, 3, 4]))
@@ -293,6 +228,18 @@ class TestTheRepairsOfACluster:
         assert f"{name(3)} is unreachable, and keeps its old certificate" in fleet.failure("renew_certificates")
         assert [old != new for old, new in zip(before, fleet.each("cksum /etc/flowstone/node.pem"), strict=True)] == [True, True, False]
 
+    def test_a_user_is_added_beside_a_dead_host(self, fleet):
+        said = fleet.failure("""configure -e '{"flowstone_users": {"billing": ["--role consumer --topic orders --group billing"]}}'""")
+        assert f"{name(3)} is unreachable, and keeps its old state" in said
+        fleet.run("flowstone --command-config secrets/clients/billing.properties consume orders --from beginning --exit | grep -x hello")
+
+    def test_a_key_that_prevents_the_start_stops_one_node_until_it_is_removed(self, fleet):
+        before = fleet.each(PROCESS, [2])
+        fleet.each("systemctl stop flowstone", [1])
+        assert "CPU 60000" in fleet.failure("""configure -e '{"flowstone_host_config": {"flowstone.cpus": 60000}}'""").split("flowstone.service has stopped")[1]
+        assert f"{name(3)} is unreachable" in fleet.failure("configure")
+        assert fleet.each("systemctl is-active flowstone", [1]) + fleet.each(PROCESS, [2]) == ["active\n", *before]
+
     def test_an_inventory_and_secrets_that_contradict_the_cluster_are_refused(self, fleet):
         right = fleet.inventory
         fleet.run("cp -a secrets right; rm secrets/clients/shop.password; sed -i s/^nodes=/nodes=x/ secrets/users.properties")
@@ -331,6 +278,32 @@ class TestTheRepairsOfACluster:
 
     def test_no_secret_was_printed(self, fleet):
         assert [it for it in fleet.secrets() if it in fleet.said] == []
+
+
+@pytest.mark.whole
+@needs_hosts
+class TestAClusterThatWasMadeByHand:
+    @pytest.fixture(scope="class")
+    @classmethod
+    def fleet(cls, tmp_path_factory):
+        with Hosts(tmp_path_factory.mktemp("hosts"), 2) as hosts:
+            yield Fleet(hosts)
+
+    def test_it_keeps_its_files_and_gets_a_broker_and_a_user(self, fleet):
+        fleet.run(f"/usr/share/flowstone/create-secrets secrets {name(1)}\n" + block("scp "))
+        steps = manual.of_host(1, block("host tune") + block("--scram-users"))
+        fleet.run(over_ssh(1, re.sub(",n[23].example.com:9093", "", steps)) + "\n" + block("users set admin"))
+        before = fleet.each("cat /etc/flowstone/server.properties", [1])[0]
+
+        fleet.write(re.sub(".*flowstone_node_id.*\n", "", fleet.inventory))
+        fleet.add_host(2)
+        assert "Only the playbook install founds a cluster" in fleet.refusal("add_node")
+        fleet.write(fleet.inventory.replace("  vars:", f"    {name(1)}:\n  vars:"))
+        fleet.play("add_node")
+        assert ([it["broker"] for it in fleet.ask("cluster brokers")], list(fleet.voters())) == ([1, 2], [1])
+        assert fleet.each("cat /etc/flowstone/server.properties", [1]) == [f"{before}\nlog.retention.hours=72\n"]
+        fleet.run("flowstone --command-config secrets/clients/shop.properties topics list")
+        assert fleet.play("configure") == set()
 
 
 @pytest.mark.whole

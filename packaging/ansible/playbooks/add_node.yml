@@ -1,17 +1,5 @@
 ---
-- name: Install the new hosts of the inventory
-  ansible.builtin.import_playbook: install.yml
-
-- name: Move replicas to the new brokers
-  hosts: flowstone
-  become: true
-  gather_facts: false
-  strategy: linear
-  any_errors_fatal: true
+- name: Install the new hosts of the inventory, and move replicas to them
+  ansible.builtin.import_playbook: configure.yml
   vars:
-    ansible_pipelining: true
-  tasks:
-    - name: Run balance.yml
-      ansible.builtin.import_role:
-        name: flowstone
-        tasks_from: balance.yml
+    flowstone_playbook: add_node

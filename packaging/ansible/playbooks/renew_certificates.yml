@@ -7,6 +7,7 @@
   any_errors_fatal: true
   vars:
     ansible_pipelining: true
+    flowstone_playbook: renew_certificates
   tasks:
     - name: Run renew.yml
       ansible.builtin.import_role:
@@ -22,18 +23,25 @@
   any_errors_fatal: true
   vars:
     ansible_pipelining: true
+    flowstone_playbook: renew_certificates
   tasks:
     - name: Run certificate.yml
-      when: flowstone_survey is not unreachable
+      when: flowstone_found is not unreachable and 'node.pem' in flowstone_wanted.stale
       ansible.builtin.import_role:
         name: flowstone
         tasks_from: certificate.yml
 
-- name: Name the hosts that keep their old certificates
+- name: Name the hosts that were skipped
   hosts: flowstone
+  become: true
   gather_facts: false
+  strategy: linear
+  any_errors_fatal: true
+  vars:
+    ansible_pipelining: true
+    flowstone_playbook: renew_certificates
   tasks:
-    - name: Fail for an unreachable host
-      when: flowstone_survey is unreachable
-      ansible.builtin.fail:
-        msg: "{{ inventory_hostname }} is unreachable, and keeps its old certificate. Repeat the playbook when the host is back."
+    - name: Run end.yml
+      ansible.builtin.import_role:
+        name: flowstone
+        tasks_from: end.yml

@@ -1,8 +1,7 @@
 ---
 - name: Copy the certificate
-  when: "'node.pem' in flowstone_stale"
   ansible.builtin.copy:
-    content: "{{ flowstone_texts['node.pem'] }}"
+    content: "{{ flowstone_wanted.texts['node.pem'] }}"
     dest: /etc/flowstone/node.pem
     group: flowstone
     mode: "0640"
@@ -10,7 +9,7 @@
   changed_when: true
 
 - name: Wait until the node serves the certificate
-  when: flowstone_found.is_running and 'node.pem' in flowstone_stale
+  when: flowstone_found.is_running
   ansible.builtin.command:
     argv:
       - sh
@@ -25,5 +24,5 @@
         journalctl -u flowstone --since -1min --output cat | grep TLS: >&2 || true
         echo 'The node serves its old certificate, and may not start again. Correct node.pem, and repeat the playbook.' >&2
         exit 1
-      - "{{ flowstone_host }}:{{ 9092 if 'broker' in flowstone_node.roles else 9093 }}"
+      - "{{ flowstone_plan.own_address }}"
   changed_when: true

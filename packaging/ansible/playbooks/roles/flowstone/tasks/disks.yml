@@ -12,7 +12,7 @@
   delegate_to: localhost
   vars:
     ansible_become: false
-    flowstone_key_file: "{{ flowstone_secrets }}/{{ flowstone_host }}-{{ item.key }}.recovery-key"
+    flowstone_key_file: "{{ flowstone_node.secrets_dir }}/{{ flowstone_plan.host }}-{{ item.key }}.recovery-key"
   ansible.builtin.command:
     argv: [mv, "{{ flowstone_key_file }}", "{{ flowstone_key_file }}.{{ now(fmt='%Y%m%dT%H%M%S') }}"]
     removes: "{{ flowstone_key_file }}"
@@ -22,7 +22,7 @@
 - name: Encrypt the new disks
   ansible.builtin.command:
     cmd: >-
-      flowstone disk prepare {{ item.value | quote }} --name {{ item.key | quote }} --yes {{ '' if flowstone_tpm else '--no-tpm' }}
+      flowstone disk prepare {{ item.value | quote }} --name {{ item.key | quote }} --yes {{ '' if flowstone_node.tpm else '--no-tpm' }}
       --recovery-key-file /run/flowstone-{{ item.key | quote }}.key
     creates: /dev/mapper/{{ item.key }}
   loop: "{{ flowstone_new_disks }}"
@@ -30,7 +30,7 @@
 - name: Hand over the recovery keys
   when: not ansible_check_mode
   vars:
-    flowstone_key_names: "{{ flowstone_new_disks | map(attribute='key') | union(flowstone_found.recovery_keys) }}"
+    flowstone_key_names: "{{ flowstone_new_disks | map(attribute='key') | union(flowstone_found.disks.recovery_keys) }}"
   block:
     - name: Read the recovery keys
       ansible.builtin.slurp:
@@ -45,7 +45,7 @@
         ansible_become: false
       ansible.builtin.copy:
         content: "{{ item.content | b64decode }}"
-        dest: "{{ flowstone_secrets }}/{{ flowstone_host }}-{{ item.item }}.recovery-key"
+        dest: "{{ flowstone_node.secrets_dir }}/{{ flowstone_plan.host }}-{{ item.item }}.recovery-key"
         mode: "0600"
         backup: true
       loop: "{{ flowstone_recovery_keys.results }}"
@@ -60,14 +60,14 @@
     # A host that boots before the hand-over has forgotten the key.
     - name: Require a recovery key before a disk gets data
       vars:
-        flowstone_key_file: "{{ flowstone_secrets }}/{{ flowstone_host }}-{{ item }}.recovery-key"
+        flowstone_key_file: "{{ flowstone_node.secrets_dir }}/{{ flowstone_plan.host }}-{{ item }}.recovery-key"
       ansible.builtin.assert:
         quiet: true
         that: flowstone_key_file is file or '/var/lib/flowstone/' ~ item ~ '/data' in flowstone_found.formatted
         fail_msg: >-
           Put the recovery key of {{ item }} into {{ flowstone_key_file }}.
           If the key is lost, unmount and close the disk, remove it from /etc/fstab and /etc/crypttab, and erase it with `wipefs --all`.
-      loop: "{{ flowstone_disks | list }}"
+      loop: "{{ flowstone_node.disks | list }}"
 
 - name: Discard deleted data each week
   ansible.builtin.systemd_service:

@@ -1,52 +1,45 @@
 ---
-- name: Complete the cluster
-  when: inventory_hostname == flowstone_broker and (flowstone_found.is_running or not ansible_check_mode)
-  check_mode: false
+- name: Continue on one broker
+  when: flowstone_found is unreachable or inventory_hostname != flowstone_plan.broker or not flowstone_can_ask
+  ansible.builtin.meta: end_host
+
+- name: Wait until the cluster is healthy
+  when: not ansible_check_mode and flowstone_plan.unreachable | length == 0
+  flowstone_command:
+    words: cluster health --wait {{ flowstone_node.wait_seconds | int }}s
+
+# After the cluster's first start, this key of server.properties has no effect.
+- name: Apply min.insync.replicas
+  when: flowstone_plan.min_insync_replicas != ''
   block:
-    - name: Wait until the cluster is healthy
-      when: not ansible_check_mode
-      ansible.builtin.command: flowstone cluster health --wait {{ flowstone_wait | quote }}
-      changed_when: false
+    - name: Read the cluster's min.insync.replicas
+      flowstone_command:
+        words: configs describe --brokers min.insync.replicas --json
+      register: flowstone_described
 
-    - name: List the users
-      ansible.builtin.command: flowstone users list --json
-      register: flowstone_listed
-      changed_when: false
-
-    - name: Create the new users
-      vars:
-        flowstone_password: "{{ flowstone_secrets }}/clients/{{ item }}.password"
-        flowstone_login: "{{ dict(flowstone_logins | map('split', '=', 1)).get(item) }}"
-      ansible.builtin.command:
-        cmd: flowstone users set {{ item | quote }} {{ flowstone_dry_run }}
-        stdin: "{{ 'any' if ansible_check_mode else flowstone_login or lookup('ansible.builtin.file', flowstone_password) }}"
-      loop: "{{ (flowstone_node_users + flowstone_client_users)
-        | reject('in', flowstone_listed.stdout | default('[]') | from_json | map(attribute='user') | list) | list }}"
-      no_log: true
+    - name: Set the cluster's min.insync.replicas
+      when: flowstone_plan.min_insync_replicas not in flowstone_described.json | map(attribute='value') | map('string')
+      flowstone_command:
+        words: configs set --brokers min.insync.replicas={{ flowstone_plan.min_insync_replicas | int }} {{ '--validate-only' if ansible_check_mode else '' }}
       changed_when: true
 
-    - name: Add the ACLs
-      ansible.builtin.command: flowstone acls add --principal User:{{ item.0.key | quote }} {{ item.1 }} --json {{ flowstone_dry_run }}
-      loop: "{{ flowstone_users | dict2items | subelements('value') }}"
-      loop_control:
-        label: "{{ item.0.key }}: {{ item.1 }}"
-      register: flowstone_acls
-      changed_when: flowstone_acls.rc == 0 and (flowstone_acls.stdout | from_json).changes | length > 0
+- name: Move replicas to the new brokers
+  when: flowstone_playbook == 'add_node' and flowstone_plan.unreachable | length == 0
+  block:
+    - name: Balance the brokers
+      flowstone_command:
+        words: cluster balance --json {{ flowstone_dry_run }}
+      register: flowstone_balance
+      changed_when: flowstone_balance.json.changes | default([]) | length > 0
 
-    # After the cluster's first start, this key of server.properties has no effect.
-    - name: Apply min.insync.replicas
+    - name: List the topics
+      flowstone_command:
+        words: topics list --internal --json
+      register: flowstone_topics
+
+    - name: Name the topics with few replicas
+      when: flowstone_few | length > 0
       vars:
-        flowstone_minimum: >-
-          {{ lookup('ansible.builtin.template', 'properties.j2', template_vars={'flowstone_file': 'server.properties'})
-            | regex_findall('(?m)^min[.]insync[.]replicas=(.+)') | first | default(1) }}
-      block:
-        - name: Read the cluster's min.insync.replicas
-          ansible.builtin.command: flowstone configs describe --brokers min.insync.replicas --json
-          register: flowstone_described
-          changed_when: false
-
-        - name: Set the cluster's min.insync.replicas
-          when: flowstone_minimum | string not in flowstone_described.stdout | from_json | map(attribute='value') | map('string')
-          ansible.builtin.command: >-
-            flowstone configs set --brokers min.insync.replicas={{ flowstone_minimum | int }} {{ '--validate-only' if ansible_check_mode else '' }}
-          changed_when: true
+        flowstone_few: "{{ flowstone_topics.json | selectattr('replication_factor', 'lt', flowstone_plan.replicas) | map(attribute='topic') | list }}"
+      ansible.builtin.debug:
+        msg: Some topics have few replicas. Run `flowstone partitions move {{ flowstone_few | join(' ') }} --replication-factor {{ flowstone_plan.replicas }}`.

@@ -1,68 +1,56 @@
 ---
-- name: Read the inventory
-  ansible.builtin.import_tasks: inventory.yml
-
-- name: Require the host to remove
-  run_once: true
-  ansible.builtin.assert:
-    quiet: true
-    that: flowstone_remove in groups.flowstone and flowstone_cluster_id != ''
-    fail_msg: Name a host of the inventory with -e flowstone_remove=HOST. {{ flowstone_secrets }} must have the cluster's secrets.
+- name: Look before any change
+  ansible.builtin.import_tasks: begin.yml
 
 - name: Remove the node
-  when: inventory_hostname == flowstone_remove
+  run_once: true
   vars:
-    flowstone_is_broker: "{{ flowstone_node.id | int in flowstone_members.results[0].stdout | from_json | map(attribute='broker') }}"
-    flowstone_voters: "{{ (flowstone_members.results[1].stdout | from_json).replicas | rejectattr('role', 'eq', 'observer') | list }}"
-    flowstone_decommission: flowstone cluster decommission {{ flowstone_node.id }} --json {{ flowstone_dry_run or '--yes' }}
+    flowstone_answer: "{{ (ansible_play_hosts | map('extract', hostvars, 'flowstone_asked') | selectattr('answer', 'defined') | first).answer }}"
+    flowstone_decommission: cluster decommission {{ flowstone_plan.removed_id }} --json {{ flowstone_dry_run or '--yes' }}
+    # The host may be gone for good.
+    flowstone_is_gone: "{{ flowstone_node.remove in flowstone_plan.unreachable }}"
   block:
-    - name: List the brokers and the voters
-      delegate_to: "{{ flowstone_broker }}"
-      ansible.builtin.command: flowstone cluster {{ item }} --json
-      loop: [brokers, quorum]
-      register: flowstone_members
-      check_mode: false
-      changed_when: false
-
     - name: Move the replicas to other brokers
-      when: flowstone_is_broker
-      delegate_to: "{{ flowstone_broker }}"
-      ansible.builtin.command: "{{ flowstone_decommission }}"
+      when: flowstone_plan.removed_id in flowstone_answer.brokers
+      delegate_to: "{{ flowstone_plan.broker }}"
+      flowstone_command:
+        words: "{{ flowstone_decommission }}"
       register: flowstone_moved
-      check_mode: false
       changed_when: true
 
     - name: Remove the voter
-      when: flowstone_node.id | int in flowstone_voters | map(attribute='node')
-      delegate_to: "{{ flowstone_broker }}"
-      ansible.builtin.command: flowstone quorum remove {{ flowstone_node.id }} {{ flowstone_dry_run or '--yes' }} --timeout 1m
-      check_mode: false
+      when: flowstone_plan.removed_id in flowstone_answer.voters
+      delegate_to: "{{ flowstone_plan.broker }}"
+      flowstone_command:
+        words: quorum remove {{ flowstone_plan.removed_id }} {{ flowstone_dry_run or '--yes' }} --timeout 1m
       changed_when: true
 
-    # The host may be gone for good.
     - name: Stop the node
-      ignore_unreachable: true
-      any_errors_fatal: false
+      when: not flowstone_is_gone
+      delegate_to: "{{ flowstone_node.remove }}"
       ansible.builtin.systemd_service:
         name: flowstone
         state: stopped
         enabled: false
-      register: flowstone_stopped
 
     - name: Delete the node's secrets from the host
-      when: flowstone_stopped is not unreachable
+      when: flowstone_plan.uses_secrets and not flowstone_is_gone
+      delegate_to: "{{ flowstone_node.remove }}"
       ansible.builtin.file:
         path: /etc/flowstone/{{ item }}
         state: absent
       loop: [node.pem, users.properties, secrets.properties]
 
     - name: Unregister the broker
-      when: flowstone_is_broker and not ansible_check_mode and not (flowstone_moved.stdout | from_json).unregistered
-      delegate_to: "{{ flowstone_broker }}"
-      ansible.builtin.command: timeout {{ flowstone_wait | quote }} {{ flowstone_decommission }} --wait
+      when: flowstone_moved is not skipped and not ansible_check_mode and not flowstone_moved.json.unregistered
+      delegate_to: "{{ flowstone_plan.broker }}"
+      flowstone_command:
+        words: "{{ flowstone_decommission }} --wait"
+        seconds: "{{ flowstone_node.wait_seconds }}"
       changed_when: true
 
     - name: Forget the node's directories
+      when: flowstone_plan.uses_secrets
       delegate_to: localhost
       vars:
         ansible_become: false
@@ -70,12 +58,12 @@
         path: "{{ flowstone_record }}"
         state: absent
 
+    - name: Warn of the secrets that stay on the host
+      when: flowstone_is_gone or not flowstone_plan.uses_secrets
+      ansible.builtin.debug:
+        msg: >-
+          {{ flowstone_node.remove }} {{ 'is unreachable, and ' if flowstone_is_gone else '' }}still has its certificate and the passwords of the nodes.
+          Erase its system disk, or change the nodes' password as authentication.md in the manual describes.
+
 - name: Update the targets of Prometheus and the files of clients
   ansible.builtin.import_tasks: secrets.yml
-
-- name: Warn of the secrets on an unreachable host
-  when: flowstone_stopped is unreachable
-  ansible.builtin.debug:
-    msg: >-
-      {{ inventory_hostname }} is unreachable, and still has its certificate and the passwords of the nodes and the metrics.
-      Erase its system disk, or change the nodes' password as authentication.md in the manual describes.

@@ -4,20 +4,12 @@
   ansible.builtin.systemd_service:
     name: flowstone
     state: "{{ 'restarted' if flowstone_restarts else 'started' }}"
-    enabled: "{{ omit if flowstone_upgrades | default(false) else true }}"
+    enabled: "{{ omit if flowstone_playbook == 'upgrade' else true }}"
+    daemon_reload: "{{ flowstone_plan.is_adopted | default(false) }}"
+  register: flowstone_started
+  # The next task fails with the node's log.
+  failed_when: flowstone_started.msg is defined and 'Unable to' not in flowstone_started.msg
 
-- name: Wait until the node is in sync
-  when: not ansible_check_mode
-  ansible.builtin.command:
-    argv:
-      - sh
-      - -c
-      - |
-        timeout "$0" sh -c 'until systemctl show --property StatusText flowstone | grep -q "serves clients"; do
-          systemctl --quiet is-active flowstone || exit 1
-          sleep 0.5
-        done' && exit
-        journalctl -u flowstone --lines 10 --output cat >&2
-        exit 1
-      - "{{ flowstone_wait }}"
-  changed_when: false
+- name: Tell why the node does not start
+  when: flowstone_started.msg is defined
+  ansible.builtin.import_tasks: wait.yml

@@ -1,10 +1,10 @@
 ---
 - name: Look at the host
-  ansible.builtin.command:
-    argv: >-
-      {{ ['sh', '-s', flowstone_nodes | map(attribute='host') | join(',') if flowstone_node is defined else ',', flowstone_log_dirs | join(',')]
-        + flowstone_disks.items() | map('join', '=') | list }}
-    stdin: "{{ lookup('ansible.builtin.file', 'survey.sh') }}"
-  register: flowstone_survey
-  check_mode: false
-  changed_when: false
+  flowstone_survey:
+    names: "{{ ansible_play_hosts | map('extract', hostvars, ['flowstone_node', 'host']) | select | list }}"
+    log_dirs: "{{ flowstone_node.log_dirs }}"
+    files: "{{ flowstone_node.files | list }}"
+    disks: "{{ flowstone_node.disks }}"
+    kafka_unit: "{{ flowstone_node.kafka_unit }}"
+    kafka_config: "{{ flowstone_node.kafka_config }}"
+  register: flowstone_found

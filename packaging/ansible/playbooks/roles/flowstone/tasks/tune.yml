@@ -1,9 +1,9 @@
 ---
 - name: Tune the host
   ansible.builtin.command: flowstone host tune --json {{ flowstone_dry_run }}
-  register: flowstone_tuned
+  register: flowstone_tuning
   check_mode: false
-  changed_when: flowstone_tuned.stdout | from_json | length > 0
+  changed_when: flowstone_tuning.stdout | from_json | length > 0
 
 - name: Check the host
   ansible.builtin.command: flowstone host check --json

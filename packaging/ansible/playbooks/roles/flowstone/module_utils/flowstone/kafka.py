@@ -1,0 +1,276 @@
+"""Switches the node of this host between Apache Kafka and Flowstone.
+
+Flowstone runs as Kafka's user, with a copy of Kafka's keys. So no file changes its owner, and Kafka's installation stays as it is.
+
+Invariants:
+- One file decides which service may start, also at a boot: a drop-in of each service has a condition on REPLACED.
+- Kafka starts only if no log directory has a journal. Its drop-in has that condition too.
+- Each step can be repeated after an interruption.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import grp
+import json
+import os
+import pwd
+import re
+import shutil
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from . import RefusalError, host, properties
+from .host import SERVICE
+from .node_config import CONFIG, ENVIRONMENT, ETC, NodeConfig, named_files
+
+# Kafka's unit, its file with a checksum, and the names of the keys with which Flowstone began.
+RECORD = Path(ETC, "kafka.json")
+# It exists while Flowstone has Kafka's place, and has the text DONE once the node was in sync.
+REPLACED = Path(ETC, "replaces-kafka")
+DONE = "Flowstone runs in place of Apache Kafka. The playbook migrate_back removes this file.\n"
+SWITCH_LOCK = Path("/run/flowstone-switch")
+UNITS = Path("/etc/systemd/system")
+JOURNALS = "flowstone-journal-*"
+# The variables that Flowstone reads, besides those that a key names.
+VARIABLES = ("AWS_", "OAUTH_", "KRB5")
+
+
+class Kafka:
+    """A Kafka that runs."""
+
+    def __init__(self, unit: str, file: str) -> None:
+        """Reads its file and its process. Fails if they do not belong together."""
+        self.unit = host.unit(unit)["Id"]
+        self.file = file
+        self.process = java_process(self.unit)
+        self.arguments = (self.process / "cmdline").read_bytes().decode(errors="replace").split("\0")
+        variables = (self.process / "environ").read_bytes().decode(errors="replace").split("\0")
+        self.environment = {it.partition("=")[0]: it.partition("=")[2] for it in variables}
+        if not os.path.isabs(file) or not os.path.isfile(file):
+            raise RefusalError(f"The host has no file {file}. Correct flowstone_kafka_config.")
+        used = [self.process / "cwd" / it for it in self.arguments if it.endswith(".properties") and not it.startswith("-") and "=" not in it]
+        if used and not any(it.exists() and it.samefile(file) for it in used):
+            raise RefusalError(f"{self.unit} runs with {used[-1].resolve()}, not with {file}. Correct flowstone_kafka_config.")
+        overrides = [self.arguments[at + 1].partition("=") for at, it in enumerate(self.arguments) if it == "--override"]
+        self.text = properties.edit(properties.in_ascii(as_kafka_reads(file)), {key: value for key, _, value in overrides})
+
+    def system_property(self, name: str) -> str | None:
+        """A value of `java -D`."""
+        return next((it.partition("=")[2] for it in reversed(self.arguments) if it.startswith(f"-D{name}=")), None)
+
+    def text_for_flowstone(self, changes: Mapping[str, str | None]) -> str:
+        """Kafka's file with its JAAS file and the inventory's keys. super.users only adds, as in the other playbooks."""
+        jaas = (self.system_property("java.security.auth.login.config") or "").lstrip("=").removeprefix("file:")
+        keys = {"flowstone.jaas.file": jaas, **changes} if jaas else dict(changes)
+        added = keys.pop("super.users", None)
+        if added:
+            users = f"{properties.parse(self.text).get('super.users', '')};{added}".split(";")
+            keys["super.users"] = ";".join(dict.fromkeys(user.strip() for user in users if user.strip()))
+        text = properties.edit(self.text, keys)
+        keys_now = properties.parse(text)
+        relative = [path for path in NodeConfig(keys_now).dirs + [path for _, path in named_files(keys_now)] if not os.path.isabs(path)]
+        if relative:
+            raise RefusalError(f"{self.file} names {', '.join(relative)}. Write each path in full, and restart Kafka.")
+        return text
+
+    def variables(self, text: str) -> dict[str, str]:
+        """The variables that a node with this file needs."""
+        named = re.findall(r"\$\{\w+:(\w+)}", text)
+        variables = {name: value for name, value in self.environment.items() if name in named or name.startswith(VARIABLES)}
+        krb5 = self.system_property("java.security.krb5.conf")
+        return variables | ({"KRB5_CONFIG": krb5} if krb5 else {})
+
+    def identity(self) -> str:
+        """The lines of [Service] for Kafka's user and groups."""
+        status = {line.partition(":")[0]: line.split()[1:] for line in (self.process / "status").read_text().splitlines()}
+        user = pwd.getpwuid(int(status["Uid"][1])).pw_name
+        group = grp.getgrgid(int(status["Gid"][1])).gr_name
+        return f"User={user}\nGroup={group}\nSupplementaryGroups={' '.join(['flowstone', *status['Groups']])}\n"
+
+
+def as_kafka_reads(file: str) -> str:
+    """Kafka reads its file as ISO 8859-1."""
+    return Path(file).read_bytes().removeprefix(b"\xef\xbb\xbf").decode("latin-1")
+
+
+def java_process(unit: str) -> Path:
+    """The JVM of a service. An agent or a tool may run beside it."""
+    found = []
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if re.search(rf"/{re.escape(unit)}(/|$)", (process / "cgroup").read_text(), re.MULTILINE) and (process / "comm").read_text() == "java\n":
+                found.append((b"kafka.Kafka" not in (process / "cmdline").read_bytes(), int(process.name), process))
+    if not found:
+        raise RefusalError(f"{unit} has no Java process. flowstone_kafka_unit must name the service that runs Kafka on the host itself.")
+    return min(found)[2]
+
+
+@contextmanager
+def switch_lock(must_exist: bool) -> Iterator[None]:
+    """A switch goes on when its playbook is killed. The next run waits here for its end."""
+    if must_exist and not SWITCH_LOCK.exists():
+        yield
+        return
+    with SWITCH_LOCK.open("a") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        yield
+
+
+def record() -> dict[str, Any]:
+    """What `prepare` has noted. Empty on a host that it has not prepared."""
+    return dict(json.loads(host.read(RECORD) or "{}"))
+
+
+def runs(unit: str) -> bool:
+    """Whether a service has a process, or is about to get one."""
+    return bool(unit) and host.unit(unit)["ActiveState"] in ("active", "activating", "reloading")
+
+
+def prepare(kafka: Kafka, changes: Mapping[str, str | None]) -> bool:
+    """Writes all files for a switch, while Kafka runs. Returns whether one has changed."""
+    text = kafka.text_for_flowstone(changes)
+    keys = properties.parse(text)
+    config = NodeConfig(keys)
+    note = "# The playbook migrate has written this file. Only one of Kafka and Flowstone may start.\n"
+    sandbox = config.sandbox([path for _, path in named_files(keys)])
+    own = f"{note}[Unit]\nConditionPathExists={REPLACED}\n\n[Service]\n{kafka.identity()}{sandbox}"
+    variables = "".join(name + '="' + re.sub(r'([\\"$`])', r"\\\1", value) + '"\n' for name, value in sorted(kafka.variables(text).items()))
+    changed = [
+        host.write(UNITS / f"{SERVICE}.d/kafka.conf", own.encode(), 0o644),
+        write_conditions(kafka.unit, config),
+        host.write(ENVIRONMENT, variables.encode(), 0o600),
+        host.write(CONFIG, text.encode(), 0o640, (0, grp.getgrnam("flowstone").gr_gid)),
+        host.write(RECORD, json.dumps({"unit": kafka.unit, "file": kafka.file, "sum": host.checksum(kafka.file), "keys": list(keys)}).encode(), 0o600),
+    ]
+    host.must("systemctl", "daemon-reload")
+    return any(changed)
+
+
+def write_conditions(unit: str, config: NodeConfig) -> bool:
+    """Keeps Kafka from starting beside Flowstone, or beside a journal."""
+    lines = ["# The playbook migrate has written this file. Kafka must not start beside Flowstone, and cannot read its journal.", "[Unit]"]
+    lines.append(f"ConditionPathExists=!{REPLACED}")
+    lines += [f"ConditionPathExistsGlob=!{path.replace('%', '%%')}/{JOURNALS}" for path in config.dirs]
+    return host.write(UNITS / f"{unit}.d/flowstone.conf", "".join(f"{line}\n" for line in lines).encode(), 0o644)
+
+
+def to_flowstone(seconds: float) -> None:
+    """Replaces Kafka. A node that does not come up is put back on Kafka."""
+    unit = record()["unit"]
+    stop(unit)
+    try:
+        start_flowstone(seconds)
+    except RefusalError as failure:
+        try:
+            leave_flowstone(seconds)
+            start_kafka(unit, seconds)
+        except RefusalError as second:
+            raise RefusalError(f"{failure} The node is down, because it could not go back to Kafka. {second}") from None
+        raise RefusalError(f"{failure} The node runs Kafka again.") from None
+
+
+def to_kafka(seconds: float) -> None:
+    """Goes back to Kafka, with the keys that Flowstone has now. If Kafka cannot start, the node stays on Flowstone."""
+    noted = record()
+    was_replaced = REPLACED.exists()
+    was_done = host.read(REPLACED) == DONE
+    try:
+        leave_flowstone(seconds)
+        if was_done:
+            carry_keys(noted)
+        start_kafka(noted["unit"], seconds)
+    except RefusalError as failure:
+        if not was_replaced:
+            raise
+        stop(noted["unit"])
+        try:
+            start_flowstone(seconds)
+        except RefusalError as second:
+            raise RefusalError(f"{failure} The node is down, because Flowstone does not start either. {second}") from None
+        raise RefusalError(f"{failure} The node runs Flowstone again.") from None
+
+
+def stop(unit: str) -> None:
+    """Stops a service, but none that requires it, such as Kafka Connect."""
+    host.must("systemctl", "stop", "--job-mode=ignore-requirements", unit)
+    host.run("systemctl", "reset-failed", unit)
+
+
+def start_flowstone(seconds: float) -> None:
+    """Gives Flowstone the node, and waits until it is in sync."""
+    if not REPLACED.exists():
+        host.write(REPLACED, b"", 0o644)
+    host.must("systemctl", "enable", SERVICE)
+    host.must("systemctl", "start", "--no-block", SERVICE)
+    host.wait_until_in_sync(seconds, host.QUORUM_SECONDS_MAX)
+    host.write(REPLACED, DONE.encode(), 0o644)
+
+
+def leave_flowstone(seconds: float) -> None:
+    """Stops Flowstone so that no journal is left. A start replays the journal of a killed node."""
+    dirs = [Path(path) for path in NodeConfig(properties.parse(host.read(CONFIG))).dirs]
+    stop(SERVICE)
+    for path in dirs:
+        if not (path / "meta.properties").is_file():
+            raise RefusalError(f"{path} is not there, and may have a journal, which Kafka cannot read. Mount its disk.")
+    if REPLACED.exists() and any(holds_records(file) for path in dirs for file in path.glob(JOURNALS)):
+        host.must("systemctl", "start", "--no-block", SERVICE)
+        with suppress(RefusalError):
+            host.wait_for(SERVICE, seconds, lambda _: "")
+        stop(SERVICE)
+    journals = [file for path in dirs for file in path.glob(JOURNALS)]
+    full = [str(file) for file in journals if holds_records(file)]
+    if full:
+        raise RefusalError(f"Kafka was not started, because it cannot read the records in {', '.join(full)}. Flowstone must start, and stop cleanly.")
+    # Flowstone 0.4.0 leaves the checkpoint of Kafka's cleaner, and does not update it.
+    for file in journals + [path / "cleaner-offset-checkpoint" for path in dirs]:
+        file.unlink(missing_ok=True)
+    for path in dirs:
+        host.flush_names(path)
+
+
+def holds_records(journal: Path) -> bool:
+    """Whether a journal has a record, or cannot be read."""
+    done = host.flowstone(["log", "dump", "--json", str(journal)], is_local=True)
+    return done.returncode != 0 or '"frame_position"' in done.stdout
+
+
+def carry_keys(noted: Mapping[str, Any]) -> None:
+    """Gives Kafka's file the values of Flowstone's file. With an older retention, Kafka would delete records."""
+    keys = properties.parse(host.read(CONFIG))
+    changes: dict[str, str | None] = {key: None for key in noted["keys"] if key not in keys}
+    changes |= {key: value.strip() for key, value in keys.items() if not key.startswith("flowstone.")}
+    file = Path(noted["file"])
+    old = as_kafka_reads(noted["file"])
+    new = properties.edit(old, changes)
+    if new != old:
+        status = file.stat()
+        owner = (status.st_uid, status.st_gid)
+        host.write(f"{file}.before-flowstone", file.read_bytes(), status.st_mode & 0o777, owner)
+        host.write(file, new.encode("latin-1"), status.st_mode & 0o777, owner)
+        if shutil.which("restorecon"):
+            host.run("restorecon", str(file))
+
+
+def start_kafka(unit: str, seconds: float) -> None:
+    """Gives Kafka the node, and waits until it is in sync."""
+    config = NodeConfig(properties.parse(host.read(CONFIG)))
+    write_conditions(unit, config)
+    REPLACED.unlink(missing_ok=True)
+    host.flush_names(REPLACED.parent)
+    host.must("systemctl", "daemon-reload")
+    host.must("systemctl", "start", "--no-block", unit)
+    host.wait_for(unit, seconds, lambda _: kafka_waits_for(config))
+
+
+def kafka_waits_for(config: NodeConfig) -> str:
+    """Empty once the node answers, and has all records and metadata."""
+    if "broker" in config.roles:
+        done = host.flowstone(["cluster", "health", "--wait", "3s"])
+        return "" if done.returncode == 0 else f"waits: {host.complaint(done)}"
+    replicas = (host.ask("cluster", "quorum") or {}).get("replicas", [])
+    follows = any(str(it["node"]) == config.id and it["lag"] == 0 for it in replicas)
+    return "" if follows else "waits for the other controllers"

@@ -1,0 +1,37 @@
+---
+- name: Apply the users
+  when: flowstone_plan.users | length > 0
+  run_once: true
+  delegate_to: "{{ flowstone_plan.broker }}"
+  vars:
+    flowstone_existing: "{{ flowstone_listed.json | default([]) | map(attribute='user') | list }}"
+  block:
+    - name: List the users
+      flowstone_command:
+        words: users list --json
+      register: flowstone_listed
+
+    # Without --mechanism, an existing user's password changes for all its mechanisms.
+    - name: Set the new and the changed passwords
+      flowstone_command:
+        words: users set {{ item | quote }} {{ '' if item in flowstone_existing else '--mechanism ' ~ flowstone_plan.mechanism }} {{ flowstone_dry_run }}
+        stdin: "{{ 'any' if ansible_check_mode else flowstone_wanted.passwords[item] }}"
+      loop: "{{ flowstone_plan.users | reject('in', flowstone_existing) | union(flowstone_plan.changed_passwords) }}"
+      register: flowstone_set
+      no_log: true
+      changed_when: true
+      failed_when: false
+
+    - name: Tell why a password was not set
+      when: flowstone_set.results | default([]) | selectattr('msg', 'defined') | list | length > 0
+      ansible.builtin.fail:
+        msg: "{{ flowstone_set.results | selectattr('msg', 'defined') | map(attribute='msg') | join(' ') }}"
+
+    - name: Add the ACLs
+      flowstone_command:
+        words: acls add --principal User:{{ item.0.key | quote }} {{ item.1 }} --json {{ flowstone_dry_run }}
+      loop: "{{ flowstone_node.users | dict2items | subelements('value') }}"
+      loop_control:
+        label: "{{ item.0.key }}: {{ item.1 }}"
+      register: flowstone_acls
+      changed_when: flowstone_acls.json.changes | default([]) | length > 0

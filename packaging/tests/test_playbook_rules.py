@@ -1,0 +1,188 @@
+"""The rules of the playbooks, without hosts."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+from folders import ROLE
+from ssh_hosts import ANSIBLE
+
+sys.path.insert(0, str(ROLE / "module_utils"))
+
+from flowstone import files, guard, inventory, properties
+from flowstone.cluster import Cluster, Member
+
+KNOWN = re.findall(r"^(flowstone_\w+):", (ROLE / "defaults/main.yml").read_text(), re.M)
+DEFAULTS = {"wait": "30m", "node_user": "nodes", "package": "flowstone", "roles": ["broker", "controller"], "log_dirs": ["/data"]}
+EMPTY_HOST = {
+    "is_running": False,
+    "is_rendered": False,
+    "is_installed": True,
+    "has_openssl": True,
+    "kafka": {"runs": False, "is_prepared": False},
+    "login": "",
+    "issued": {"ca.pem": 0, "node.pem": 0},
+    **{name: {} for name in ("config", "formatted", "sums", "disks")},
+    **{name: [] for name in ("unresolved", "files", "started_with")},
+}
+OWN_FILE = """node.id=N
+process.roles=broker,controller
+listeners=OUT://10.0.0.N:9092,C://:9093
+advertised.listeners=OUT://nN:19092,C://nN:9093
+controller.listener.names=C
+inter.broker.listener.name=OUT
+controller.quorum.bootstrap.servers=n1:9093
+log.dirs=/kafka
+super.users=User:broker
+"""
+
+
+def member(number, found=EMPTY_HOST, **variables):
+    values = DEFAULTS | {"host": f"n{number}"} | variables
+    node = inventory.describe(dict.fromkeys(KNOWN) | {f"flowstone_{name}": value for name, value in values.items()}, "/")
+    return Member(f"n{number}", node | {"given": list(variables), "passwords": []}, found)
+
+
+def running(number, text):
+    keys = properties.parse(text)
+    formatted = {keys["log.dirs"]: {"cluster": "id", "node": str(number)}}
+    return EMPTY_HOST | {"is_running": True, "is_rendered": text.startswith("# Ansible"), "config": keys, "formatted": formatted, "started_with": list(keys)}
+
+
+def installed(secrets, count, before, after, answer=None):
+    """A cluster that was installed with the variables `before`, in a run with `after`."""
+    (secrets / "cluster-id").write_text("id\n")
+    first = Cluster("install", [member(number, node_id=number, secrets_dir=str(secrets), **before) for number in range(1, count + 1)], {})
+    hosts = [running(int(it.id), files.render(first, it)[0]) for it in first.members]
+    hosts += [EMPTY_HOST] * after.pop("added", 0)
+    return Cluster("configure", [member(number, it, node_id=number, secrets_dir=str(secrets), **after) for number, it in enumerate(hosts, 1)], answer or {})
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("flowstone_confg", "flowstone_config"),
+        ("flowstone_configuration", "flowstone_config"),
+        ("flowtsone_config", "flowstone_config"),
+        ("Flowstone-Config", "flowstone_config"),
+        ("flowstone_disk", "flowstone_disks"),
+        ("flowstone_secret_dir", "flowstone_secrets_dir"),
+        ("flowstone_role", "flowstone_roles"),
+        ("flowstone_version", None),
+        ("flowstone_port", None),
+        ("flowstone_config_common", None),
+    ],
+)
+def test_a_variable_that_nearly_has_a_known_name_is_a_slip(typed, meant):
+    assert inventory.nearest(typed, KNOWN) == meant
+
+
+def test_a_variable_that_a_template_uses_is_no_slip():
+    assert inventory.slips({"flowstone_disk": "/dev/a", "flowstone_disks": {"a": "{{ flowstone_disk }}"}}, KNOWN) == []
+    assert "Put this key into flowstone_config" in inventory.slips({"log.retention.hours": 1}, KNOWN)[0]
+
+
+def test_the_roles_own_variables_are_no_slips():
+    """A playbook may follow another in one run."""
+    own = {name for path in ROLE.glob("[tv]a*/*.yml") for name in re.findall(r"(?:register: |^ *)(flowstone_\w+)", path.read_text(), re.M)}
+    assert inventory.slips(dict.fromkeys(own), KNOWN) == []
+    assert sorted(re.findall(r"^ {6}(flowstone_\w+):", (ROLE / "meta/argument_specs.yml").read_text(), re.M)) == sorted(KNOWN)
+
+
+@pytest.mark.skipif(not ANSIBLE.exists(), reason="needs Ansible")
+def test_an_ini_inventory_has_the_types_of_the_specification(tmp_path):
+    (tmp_path / "hosts").write_text("[flowstone]\na flowstone_roles=broker\nb flowstone_confg=1\n[flowstone:vars]\nflowstone_tpm=false\nflowstone_tune=no\n")
+    tasks = [
+        {"import_role": {"name": str(ROLE), "tasks_from": "end.yml"}, "when": False},
+        {"flowstone_decide": {"step": "inventory"}, "register": "node"},
+        {"copy": {"content": "{{ node | to_json }}", "dest": f"{tmp_path}/{{{{ inventory_hostname }}}}"}},
+    ]
+    play = {"hosts": "all", "connection": "local", "gather_facts": False, "vars": {"flowstone_playbook": "install"}, "tasks": tasks}
+    (tmp_path / "play.yml").write_text(json.dumps([play]))
+    command = [ANSIBLE / "ansible-playbook", "-i", "hosts", "play.yml", "-e", f"flowstone_schema_registry=False ansible_python_interpreter={sys.executable}"]
+    env = os.environ | {"ANSIBLE_HOME": str(tmp_path / "home"), "LC_ALL": "C.UTF-8"}
+    done = subprocess.run(command, cwd=tmp_path, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    a, b = (json.loads((tmp_path / name).read_text()) for name in "ab")
+    assert [a["tpm"], a["tune"], a["schema_registry"], a["roles"], a["problems"]] == [False, False, False, ["broker"], []]
+    assert b["problems"] == ["flowstone_confg is no variable of these playbooks. Did you mean flowstone_config?"]
+
+
+def test_the_keys_of_a_host_add_to_those_of_the_group():
+    config = {"log.retention.hours": 8760, "log.retention.bytes": "", "ssl.endpoint.identification.algorithm": "", "num.partitions": 2}
+    keys = member(1, config=config, host_config={"num.partitions": 3, "a": [True, 1], "b": False}).wanted.config
+    assert list(keys.values()) == ["8760", None, "", "3", "True,1", "false"]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "gone"),
+    [
+        ({"log.retention.hours": 8760}, {"flowstone.cpus": "0-1"}, ["log.retention.hours=8760"]),
+        ({"min.insync.replicas": 3}, {}, ["min.insync.replicas=3"]),
+        ({"log.retention.hours": 8760}, {"log.retention.hours": None}, []),
+        ({"log.retention.hours": 8760}, {"log.retention.hours": 1}, []),
+    ],
+)
+def test_a_key_disappears_only_on_request(tmp_path, before, after, gone):
+    cluster = installed(tmp_path, 3, {"config": before}, {"config": after})
+    assert list(guard.disappearing_keys(cluster, cluster.members[0])) == gone
+
+
+@pytest.mark.parametrize(("added", "is_warned"), [(1, True), (2, False)])
+def test_a_cluster_grows_without_a_question_and_warns_of_an_even_quorum(tmp_path, added, is_warned):
+    cluster = installed(tmp_path, 1, {}, {"added": added}, {"voters": {"1": "n1:9093"}})
+    assert list(guard.questions(cluster, cluster.members[0])) == []
+    assert ["will have 2 voters" in it for it in guard.warnings(cluster)] == [True] * is_warned
+
+
+def test_a_listener_is_added_before_the_brokers_use_it(tmp_path):
+    listeners = [{"name": "replication", "port": 9094, "host": None, "protocol": "SASL_SSL"}]
+    after = {"listeners": listeners, "config": {"inter.broker.listener.name": "REPLICATION"}}
+    cluster = installed(tmp_path, 3, {}, dict(after))
+    assert "has no listener REPLICATION yet" in "".join(guard.of_keys(cluster, cluster.members[0]))
+    cluster = installed(tmp_path, 3, {"listeners": listeners}, after)
+    assert list(guard.of_keys(cluster, cluster.members[0])) == []
+    assert "n3:9094" in guard.plan(cluster, cluster.members[0])["ports"]
+
+
+def test_a_renamed_host_is_told_its_old_name(tmp_path):
+    cluster = installed(tmp_path, 1, {}, {"host": "new"})
+    assert "set flowstone_host: n1" in "".join(guard.refusals(cluster, cluster.members[0]))
+
+
+def test_a_missing_package_is_refused(tmp_path):
+    cluster = Cluster("install", [member(1, EMPTY_HOST | {"is_installed": False}, node_id=1, secrets_dir=str(tmp_path), package="none.deb")], {})
+    assert guard.refusals(cluster, cluster.members[0]) == ["This computer has no package /none.deb. Correct flowstone_package."]
+
+
+def test_an_adopted_cluster_keeps_its_files_and_gets_a_controller():
+    config = {"super.users": "User:anna"}
+    old = member(1, running(1, OWN_FILE.replace("N", "1")), config=config)
+    new = member(2, node_id=2, roles=["controller"], config=config)
+    cluster = Cluster("add_node", [old, new], {"voters": {"1": "n1:9093"}, "brokers": {"1": "n1:19092"}})
+    assert guard.refusals(cluster, old) == guard.refusals(cluster, new) == []
+    shared = {"controller.quorum.bootstrap.servers": "n1:9093,n2:9093", "super.users": "User:broker;User:anna"}
+    assert files.adopted_changes(cluster, old) == shared
+    own = {"node.id": "2", "process.roles": "controller", "listeners": "C://:9093", "advertised.listeners": "C://n2:9093"}
+    assert files.next_config(cluster, new).keys == old.now.keys | shared | own
+    assert guard.plan(cluster, new)["voter"] == "C://n2:9093"
+
+
+def test_an_adopted_node_without_its_data_is_no_new_node():
+    text = OWN_FILE.replace("N", "2")
+    lost = running(2, text) | {"formatted": {}, "is_running": False}
+    for variables, reason in [({}, "If its disk is missing, mount the disk"), ({"node_id": 2}, "/kafka had data, and is empty")]:
+        cluster = Cluster("configure", [member(1, running(1, OWN_FILE.replace("N", "1"))), member(2, lost, **variables)], {"brokers": {"2": "n2:19092"}})
+        assert reason in "".join(guard.refusals(cluster, cluster.members[1]))
+
+
+def test_an_edit_changes_only_its_keys():
+    text = "# a=0 \\\n a : 1,\\\r\n   2\r\nb=\\u00e4\\\\\nc 3\nb2=x\nc=4\nlast=\\"
+    assert properties.parse(text) == {"a": "1,2", "b": "\u00e4\\", "c": "4", "b2": "x", "last": ""}
+    assert properties.edit(text, {"a": "1,2", "b": "\u00e4\\", "none": None}) == text
+    edited = properties.edit(text, {"a": None, "c": "\U0001f511\\", "new": "5"})
+    assert edited == "# a=0 \\\nb=\\u00e4\\\\\nc=\\ud83d\\udd11\\\\\nb2=x\nlast=\\\n\nnew=5\n"
+    assert properties.parse(edited)["c"] == "\U0001f511\\"
