@@ -1,0 +1,254 @@
+"""The playbooks on a cluster of Apache Kafka: under systemd, as its own user, with JKS keystores, a JAAS file, SCRAM and ACLs."""
+
+import re
+import shlex
+
+import pytest
+from fleet import ADMIN, Fleet
+from folders import REPO
+from manual import needs_hosts, over_ssh
+from observed import until
+from quick_build import BUILD
+from ssh_hosts import Hosts, name
+
+LIBS = BUILD / "clients/kafka/libs"
+GAP_SECONDS_MAX = 5
+CLIENT = "transactional_client.py"
+JAVA = "/usr/bin/java -Xmx256m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Dlog4j2.configurationFile=/etc/kafka/log4j2.properties -cp '/opt/kafka/libs/*'"
+UNIT = f"""
+[Service]
+User=kafka
+Environment=STORE_PASSWORD=hunter2
+ExecStart={JAVA} -Djava.security.auth.login.config=/etc/kafka/jaas.conf kafka.Kafka /etc/kafka/server.properties
+Restart=on-failure
+[Install]
+WantedBy=multi-user.target
+"""
+PROPERTIES = r"""
+# Kafka's own file.
+node.id=NUMBER
+process.roles=broker,controller
+controller.quorum.voters=1@n1.example.com:9093,\
+  2@n2.example.com:9093,3@n3.example.com:9093
+listeners=CLIENTS://:9092,QUORUM://:9093
+advertised.listeners=CLIENTS://nNUMBER.example.com:9092
+listener.security.protocol.map=CLIENTS:SASL_SSL,QUORUM:SSL
+controller.listener.names=QUORUM
+inter.broker.listener.name=CLIENTS
+log.dirs=/data/kafka
+config.providers=env
+config.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider
+ssl.keystore.location=/etc/kafka/keystore.jks
+ssl.keystore.password=${env:STORE_PASSWORD}
+ssl.truststore.location=/etc/kafka/truststore.jks
+ssl.truststore.password=hunter2
+listener.name.quorum.ssl.client.auth=required
+listener.name.quorum.ssl.principal.mapping.rules=RULE:^CN=n.*$/broker/
+sasl.enabled.mechanisms=SCRAM-SHA-512
+sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512
+authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+super.users=User:broker;User:admin
+default.replication.factor=3
+min.insync.replicas=2
+offsets.topic.num.partitions=3
+transaction.state.log.num.partitions=3
+log.retention.hours=24
+log.cleaner.dedupe.buffer.size=2097152
+num.io.threads=4
+"""
+WITHOUT_SECURITY = """controller.listener.names=C
+listener.security.protocol.map=C:PLAINTEXT,PLAINTEXT:PLAINTEXT
+controller.quorum.bootstrap.servers=n1.example.com:19093,n2.example.com:19093,n3.example.com:19093
+log.dirs=/data/kafka
+log.cleaner.dedupe.buffer.size=2097152
+"""
+JAAS = 'KafkaServer { org.apache.kafka.common.security.scram.ScramLoginModule required username="broker" password="hunter2"; };'
+KEYTOOL = "keytool -J-XX:TieredStopAtLevel=1 -noprompt -storetype JKS -storepass hunter2"
+RUNS = "systemctl is-active kafka flowstone | xargs"
+ON_KAFKA, ON_FLOWSTONE = "active inactive\n", "inactive active\n"
+FILES = "find /etc/kafka /etc/flowstone /etc/systemd/system -type f -exec cksum {} + 2>/dev/null | sort -k 3"
+JOURNAL = "flowstone log dump --json /data/kafka/flowstone-journal-* || true"
+KAFKA_PROCESS = "systemctl show --value -p InvocationID kafka"
+
+pytestmark = [pytest.mark.whole, pytest.mark.timeout(1800), needs_hosts, pytest.mark.skipif(not LIBS.exists(), reason="needs Kafka's jars")]
+
+
+def install_kafka(fleet, number, keys, options):
+    """Formats a node with these options. The files in the home of the host's login are for Kafka."""
+    fleet.run(f"scp {REPO}/tools/testing/clients/kafka/broker-log4j2.properties {name(number)}:log4j2.properties")
+    script = f"""useradd --system kafka; install -d -o kafka -m 700 /data/kafka /etc/kafka; cd /etc/kafka; mv ~ops/* .
+        echo {shlex.quote(keys)} >server.properties; echo {shlex.quote(JAAS)} >jaas.conf
+        chown kafka: *; chmod 600 *; echo {shlex.quote(UNIT)} >/etc/systemd/system/kafka.service
+        STORE_PASSWORD=hunter2 setpriv --reuid kafka --regid kafka --clear-groups \
+          {JAVA} kafka.tools.StorageTool format -t MkU3OEVBNTcwNTJENDM2Qg -c server.properties {options}"""
+    fleet.run(over_ssh(number, "sudo bash -e") + f" <<<{shlex.quote(script)}")
+
+
+def start_kafka(fleet):
+    """create-secrets only stands in for the company's CA. The inventory does not name its directory."""
+    fleet.run(f"/usr/share/flowstone/create-secrets --user shop --bootstrap {name(1)}:9092,{name(2)}:9092 secrets {' '.join(map(name, range(1, 5)))}")
+    fleet.run(f"{KEYTOOL} -importcert -file secrets/ca.pem -keystore truststore.jks")
+    for number in range(1, 5):
+        fleet.run(f"openssl pkcs12 -export -in secrets/hosts/{name(number)}/node.pem -passout pass:hunter2 -out store.p12")
+        fleet.run(f"{KEYTOOL} -importkeystore -srckeystore store.p12 -srcstorepass hunter2 -destkeystore n{number}.jks")
+    admin = fleet.run("cat secrets/clients/admin.password").strip()
+    users = f"-S 'SCRAM-SHA-512=[name=broker,password=hunter2]' -S 'SCRAM-SHA-512=[name=admin,password={admin}]'"
+    for number in (1, 2, 3):
+        fleet.run(f"scp n{number}.jks {name(number)}:keystore.jks; scp truststore.jks {name(number)}:")
+        install_kafka(fleet, number, PROPERTIES.replace("NUMBER", str(number)), users)
+    fleet.each("systemctl enable --now kafka")
+    until(lambda: "healthy" in fleet.run(f"{ADMIN} cluster health --wait 1m >/dev/null 2>&1 && {ADMIN} topics list && echo healthy || true"))
+    fleet.run(f"""until [ $({ADMIN} cluster brokers --json | grep -o '"fenced": *false' | wc -l) = 3 ]; do sleep 1; done
+        {ADMIN} users set shop <secrets/clients/shop.password
+        for topic in orders copies; do {ADMIN} topics create $topic --partitions 6; done
+        for resource in '--topic orders' '--topic copies' '--group shop' '--transactional-id shop'; do
+          {ADMIN} acls add --principal User:shop --operation All $resource
+        done""")
+
+
+def new_fleet(folder):
+    """Four hosts, and the inventory of docs/migration.md."""
+    with Hosts(folder, 4, [f"--bind-ro={LIBS}:/opt/kafka/libs"]) as hosts:
+        fleet = Fleet(hosts)
+        fleet.write(re.search("```yaml\n(.*?)```", (REPO / "docs/migration.md").read_text(), re.S)[1])
+        yield fleet
+
+
+class TestASecuredCluster:
+    """Each test continues with the cluster of the one before."""
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def fleet(cls, tmp_path_factory):
+        yield from new_fleet(tmp_path_factory.mktemp("hosts"))
+
+    def test_kafka_runs(self, fleet):
+        start_kafka(fleet)
+        assert fleet.each(RUNS) == 3 * [ON_KAFKA]
+
+    def test_a_check_reports_what_would_stop_working_and_changes_nothing(self, fleet):
+        state = f"{FILES}; {KAFKA_PROCESS}; ls /var/cache /data/kafka; dpkg -l flowstone 2>&1 || true"
+        before = fleet.each(state)
+        keys = '{"create.topic.policy.class.name": "a.Policy", "metric.reporters": "a.Reporter"}'
+        said = fleet.refusal(f"""migrate --check -e '{{"flowstone_config": {keys}}}'""")
+        for finding in ("wrong, keys: /etc/kafka/server.properties", "warning, plugins: metric.reporters=a.Reporter", "ok, old clients", "ok, dynamic configs"):
+            assert said.count(finding) >= 3, finding
+        assert "ok, version: the node supports metadata.version 4.3-IV0" in said
+        assert re.search(r"flush time: /data/kafka: [\d.]+ ms", said)
+        assert fleet.each(state) == before
+        assert "Run migrate first" in fleet.refusal("configure")
+
+    def test_a_killed_preparation_leaves_kafka_alone(self, fleet):
+        before = fleet.each(KAFKA_PROCESS)
+        for task in ("Copy the package", "Install the deb", "Tune the host", "Copy Kafka's keys, and let only one of the two services start"):
+            fleet.kill("migrate", task)
+        assert fleet.each(KAFKA_PROCESS) == before
+
+    def test_a_node_that_does_not_come_up_is_put_back(self, fleet):
+        before = fleet.each(KAFKA_PROCESS)
+        with fleet.load("a failed migration", CLIENT):
+            said = fleet.failure("""migrate -e '{"flowstone_config": {"flowstone.cpus": 60000}}'""")
+        assert re.search("flowstone.service has stopped.*CPU 60000.*The node runs Kafka again", said)
+        assert fleet.each(f"systemctl start flowstone; {RUNS}") == 3 * [ON_KAFKA]
+        assert sum(old != new for old, new in zip(before, fleet.each(KAFKA_PROCESS), strict=True)) == 1
+
+    def test_one_command_migrates_the_cluster_under_load(self, fleet):
+        acls = fleet.ask("acls list")
+        with fleet.load("migrate", CLIENT):
+            fleet.play("migrate")
+        # A boot starts both services.
+        assert fleet.each(f"systemctl start kafka; {RUNS}") == 3 * [ON_FLOWSTONE]
+        assert fleet.each("stat -c %U /proc/$(pidof flowstoned); find /data/kafka ! -user kafka") == 3 * ["kafka\n"]
+        assert fleet.ask("acls list") == acls
+        assert fleet.play("migrate") == set()
+
+    def test_the_migrated_cluster_is_changed_grown_and_shrunk(self, fleet):
+        fleet.write(fleet.inventory + "    flowstone_config: {log.retention.hours: 8760, flowstone.undelete.ms: 1000}\n")
+        with fleet.load("configure", CLIENT):
+            fleet.play("configure")
+        assert {fleet.ask(f"configs describe --all --broker {number} log.retention.hours")[0]["value"] for number in (1, 2, 3)} == {"8760"}
+        three = fleet.inventory
+        fleet.add_host(4)
+        assert "needs its own /etc/kafka/keystore.jks" in fleet.refusal("add_node")
+        fleet.write(three)
+        fleet.add_host(4, ", flowstone_files: {/etc/kafka/keystore.jks: n4.jks}")
+        with fleet.load("add_node and remove_node", CLIENT):
+            fleet.play("add_node")
+            fleet.each("ls -d /data/kafka/*-[0-5]", [4])
+            assert "Run remove_node for the host first" in fleet.refusal("migrate_back")
+            fleet.play(f"remove_node -e flowstone_remove={name(4)}")
+        assert [it["broker"] for it in fleet.ask("cluster brokers")] == [1, 2, 3]
+        fleet.write(three)
+        assert fleet.play("configure") == set()
+        assert fleet.play("upgrade") == set()
+
+    def test_kafka_does_not_start_beside_a_journal(self, fleet):
+        with fleet.load("a kill", CLIENT):
+            until(lambda: "frame_position" in fleet.each(JOURNAL, [1])[0])
+            fleet.each("echo flowstone.cpus=60000 >>/etc/flowstone/server.properties; systemctl kill --signal=KILL flowstone", [1])
+        del fleet.gaps["a kill"]
+        assert "Kafka was not started, because it cannot read the records in /data/kafka/flowstone-journal-" in fleet.failure("migrate_back")
+        assert fleet.each("systemctl stop flowstone; mv /etc/flowstone/replaces-kafka /run; systemctl start kafka; " + RUNS, [1]) == ["inactive inactive\n"]
+        fleet.each("mv /run/replaces-kafka /etc/flowstone; sed -i /flowstone.cpus/d /etc/flowstone/server.properties", [1])
+
+    def test_all_nodes_go_back_with_their_present_keys(self, fleet):
+        with fleet.load("migrate_back", CLIENT):
+            fleet.play("migrate_back")
+        assert fleet.each(f"systemctl start flowstone; {RUNS}") == 3 * [ON_KAFKA]
+        assert fleet.each("grep -e ^log.retention -e flowstone /etc/kafka/server.properties") == 3 * ["log.retention.hours=8760\n"]
+        assert fleet.ask("configs describe --all --broker 1 log.retention.hours")[0]["value"] == "8760"
+
+    def test_a_migration_stops_after_one_node_and_goes_on_after_a_kill(self, fleet):
+        fleet.each("touch /data/kafka/flowstone-journal-0", [2])
+        assert "a replay would overwrite Kafka's records" in fleet.refusal(f"migrate -e flowstone_only={name(2)}")
+        fleet.each("rm /data/kafka/flowstone-journal-0", [2])
+        with fleet.load("a second migration", CLIENT):
+            fleet.play(f"migrate -e flowstone_only={name(2)}")
+            assert fleet.each(RUNS) == [ON_KAFKA, ON_FLOWSTONE, ON_KAFKA]
+            fleet.kill("migrate", "Switch the node")
+            fleet.play("migrate")
+        assert fleet.each(RUNS) == 3 * [ON_FLOWSTONE]
+        fleet.ask("cluster health")
+
+    def test_a_journal_is_not_replayed_after_kafka_was_started_by_hand(self, fleet):
+        with fleet.load("a kill", CLIENT):
+            until(lambda: "frame_position" in fleet.each(JOURNAL, [1])[0])
+            fleet.each("systemctl kill --signal=KILL flowstone; systemctl stop flowstone", [1])
+        del fleet.gaps["a kill"]
+        fleet.each("rm -r /etc/systemd/system/kafka.service.d; systemctl daemon-reload; systemctl start kafka", [1])
+        fleet.run(f"until {ADMIN} -b {name(1)}:9092 cluster health --wait 10m; do sleep 1; done")
+        said = fleet.each("systemctl stop kafka; systemctl start flowstone || journalctl -u flowstone --lines 10", [1])[0]
+        assert "Apache Kafka has run in /data/kafka since Flowstone was killed" in said
+        fleet.each("mv /data/kafka/flowstone-journal-* /root; systemctl restart flowstone", [1])
+        fleet.ask("cluster health --wait 10m")
+
+    def test_no_secret_was_printed_or_logged(self, fleet):
+        said = fleet.said + "".join(fleet.each("journalctl", [1, 2, 3, 4]))
+        assert [it for it in [*fleet.secrets(), "hunter2"] if it in said] == []
+
+    def test_the_application_never_waited_long(self, fleet):
+        assert max(fleet.gaps.values()) <= GAP_SECONDS_MAX, fleet.gaps
+
+
+class TestDedicatedControllers:
+    """Three controllers with a dynamic quorum and one broker, without security, and with other ports."""
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def fleet(cls, tmp_path_factory):
+        yield from new_fleet(tmp_path_factory.mktemp("hosts"))
+
+    def test_all_nodes_are_migrated_and_go_back(self, fleet):
+        voters = ",".join(f"{number}@{name(number)}:19093:{number}EXY6aqzQY-32P5TStzaFg" for number in (1, 2, 3))
+        for number in (1, 2, 3, 4):
+            role, listener = ("broker", f"PLAINTEXT://{name(4)}:19092") if number == 4 else ("controller", f"C://{name(number)}:19093")
+            keys = f"node.id={number}\nprocess.roles={role}\nlisteners={listener}\n{WITHOUT_SECURITY}"
+            install_kafka(fleet, number, keys, "" if number == 4 else f"-I {voters}")
+        fleet.each("systemctl enable --now kafka", (1, 2, 3, 4))
+        command = f"flowstone -b {name(4)}:19092"
+        fleet.run(f"{command} cluster health --wait 10m; {command} topics create orders; echo hello | {command} produce orders")
+        fleet.write(fleet.inventory.replace("  vars:", f"    {name(4)}:\n  vars:"))
+        for playbook, state in (("migrate", ON_FLOWSTONE), ("migrate_back", ON_KAFKA)):
+            fleet.play(playbook)
+            assert fleet.each(RUNS, (1, 2, 3, 4)) == 4 * [state]
+            fleet.run(f"{command} cluster health --wait 2m; {command} consume orders --from beginning --exit | grep -x hello")
