@@ -13,7 +13,7 @@ use flowstone_types::NodeId;
 
 /// The name of that group.
 pub const SCHEMA_IDS_GROUP: &str = "__flowstone_registry";
-const KEY: &str = "flowstone.registry.highest.id";
+pub(crate) const KEY: &str = "flowstone.registry.highest.id";
 
 /// The highest id that a broker has reported, or 0.
 pub fn highest_schema_id(image: &Image) -> u32 {

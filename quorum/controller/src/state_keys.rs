@@ -7,16 +7,18 @@
 
 use crate::configs::{ConfigChange, ConfigOp};
 use crate::repaired::REPAIR_PENDING_KEY;
+use crate::schema_ids;
 use alloc::vec::Vec;
 use flowstone_config::{Described, MirrorState, REGISTRY_OWNER_KEY, Source};
 use flowstone_metadata::{ConfigResource, Image};
 
-const STATE_KEYS: [&str; 5] = [
+const STATE_KEYS: [&str; 6] = [
     MirrorState::KEY,
     MirrorState::SOURCE_KEY,
     REGISTRY_OWNER_KEY,
     Image::DRAINED,
     REPAIR_PENDING_KEY,
+    schema_ids::KEY,
 ];
 
 /// Whether this config of a topic, a broker or a group has Flowstone's own state.
