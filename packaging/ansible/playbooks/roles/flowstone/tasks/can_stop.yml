@@ -4,4 +4,4 @@
   when: not ansible_check_mode
   flowstone_command:
     words: cluster can-stop -c /etc/flowstone/server.properties --allow-unavoidable --wait {{ flowstone_plan.stop_seconds | int }}s
-    advice: "{{ 'Unreachable: ' ~ flowstone_plan.unreachable | join(', ') ~ '.' if flowstone_plan.unreachable else '' }}"
+    advice: "{{ 'Unreachable: ' ~ flowstone_plan.unreachable_hosts | join(', ') ~ '.' if flowstone_plan.unreachable_hosts else '' }}"

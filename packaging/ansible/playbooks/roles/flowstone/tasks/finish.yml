@@ -4,7 +4,7 @@
   ansible.builtin.meta: end_host
 
 - name: Wait until the cluster is healthy
-  when: not ansible_check_mode and flowstone_plan.unreachable | length == 0
+  when: not ansible_check_mode and flowstone_plan.unreachable_hosts | length == 0
   flowstone_command:
     words: cluster health --wait {{ flowstone_node.wait_seconds | int }}s
 
@@ -24,7 +24,7 @@
       changed_when: true
 
 - name: Move replicas to the new brokers
-  when: flowstone_playbook == 'add_node' and flowstone_plan.unreachable | length == 0
+  when: flowstone_playbook == 'add_node' and flowstone_plan.unreachable_hosts | length == 0
   block:
     - name: Balance the brokers
       flowstone_command:

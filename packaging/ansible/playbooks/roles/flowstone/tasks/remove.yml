@@ -8,7 +8,7 @@
     flowstone_answer: "{{ (ansible_play_hosts | map('extract', hostvars, 'flowstone_asked') | selectattr('answer', 'defined') | first).answer }}"
     flowstone_decommission: cluster decommission {{ flowstone_plan.removed_id }} --json {{ flowstone_dry_run or '--yes' }}
     # The host may be gone for good.
-    flowstone_is_gone: "{{ flowstone_node.remove in flowstone_plan.unreachable }}"
+    flowstone_is_gone: "{{ flowstone_node.remove in flowstone_plan.unreachable_hosts }}"
   block:
     - name: Move the replicas to other brokers
       when: flowstone_plan.removed_id in flowstone_answer.brokers

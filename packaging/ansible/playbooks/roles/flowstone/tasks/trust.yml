@@ -1,9 +1,9 @@
 ---
 # All nodes trust a new CA before any node gets a certificate from it.
 - name: Require all hosts for a new CA
-  when: flowstone_found.is_running and flowstone_plan.unreachable | length > 0
+  when: flowstone_found.is_running and flowstone_plan.unreachable_hosts | length > 0
   ansible.builtin.fail:
-    msg: "ca.pem has changed, so all hosts must be reachable. Unreachable: {{ flowstone_plan.unreachable | join(', ') }}."
+    msg: "ca.pem has changed, so all hosts must be reachable. Unreachable: {{ flowstone_plan.unreachable_hosts | join(', ') }}."
 
 - name: Copy the CA
   ansible.builtin.copy:

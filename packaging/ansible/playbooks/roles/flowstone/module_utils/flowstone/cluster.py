@@ -62,7 +62,7 @@ class Cluster:
         self.registered: dict[str, str] = {**self.voters, **answer.get("brokers", {})}
         self.answer = answer
         self.secrets = Secrets(members[0].wanted.secrets_dir)
-        self.is_adopted = bool(self.with_data) and not any(it.found.is_rendered for it in self.reached)
+        self.is_adopted = bool(self.with_data) and not any(it.found.is_rendered for it in self.with_data)
         # Whether the certificates and the nodes' passwords are those of create-secrets.
         self.uses_secrets = bool(self.secrets.cluster_id) or not self.is_adopted
         if self.is_adopted:

@@ -350,7 +350,7 @@ def changed_passwords(cluster: Cluster, member: Member) -> list[str]:
 def plan(cluster: Cluster, member: Member) -> dict[str, Any]:
     """What the tasks need to know about the cluster and this node. It has no secret."""
     wait = member.wanted.wait_seconds
-    common = {"questions": [], "unreachable": cluster.unreachable, "stop_seconds": min(wait, SHORT_WAIT_SECONDS) if cluster.unreachable else wait}
+    common = {"questions": [], "unreachable_hosts": cluster.unreachable, "stop_seconds": min(wait, SHORT_WAIT_SECONDS) if cluster.unreachable else wait}
     if cluster.playbook == "upgrade":
         return common
     config = files.next_config(cluster, member)

@@ -71,7 +71,7 @@ def questions(cluster: Cluster, member: Member) -> Iterator[str]:
 def plan(cluster: Cluster, member: Member) -> dict[str, Any]:
     """What the tasks need to know about this node."""
     due = is_due(cluster, member)
-    return {"is_due": due, "questions": list(questions(cluster, member)) if due else [], "unreachable": [], "stop_seconds": member.wanted.wait_seconds}
+    return {"is_due": due, "questions": list(questions(cluster, member)) if due else [], "unreachable_hosts": [], "stop_seconds": member.wanted.wait_seconds}
 
 
 def order(cluster: Cluster, leader: str) -> list[str]:
