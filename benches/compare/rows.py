@@ -315,6 +315,15 @@ ROWS = [
         rounds_max=2,
     ),
     Row(
+        "shards-unequal",
+        "3 brokers with 31, 32 and 32 shards, 3 replicas, 100 partitions, acks=all: 6 requests/s with 22 batches; the sum of all brokers",
+        ("flowstone",),
+        Metric("messages", "messages between shards/request", 0),
+        run=server.unequal_shards,
+        limits=(Limit("messages", 250, 220, "flowstone"),),
+        rounds_max=1,
+    ),
+    Row(
         "shards-even",
         "a light load, then as many requests as go, with 16 batches of 16 KiB: 96 partitions on 16 shards",
         ("flowstone-16",),

@@ -5,6 +5,7 @@ import re
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from statistics import mean
 from typing import Any
@@ -30,6 +31,9 @@ WARM_UP_SECONDS = 15
 GROUPS = 4
 SHARD_THREADS = "shard-"
 METRICS = {"flowstone.metrics.listener": "127.0.0.1:0"}
+UNEQUAL_SHARDS = (31, 32, 32)
+SHARD_MESSAGES = "flowstone_shard_messages_total"
+PRODUCES = 'kafka_network_requestmetrics_requests_total{request="Produce'
 
 # The most for each request with 16 shards, over all three brokers. budget.py checks them, and prints the counts.
 BUDGETS = {"commits": 3.6, "wake_ups": 24.0, "fetches": 6.0}
@@ -60,22 +64,28 @@ def producers(cluster: Cluster, **options: float) -> Iterator[list[Blast]]:
             client.stop()
 
 
-def counts(nodes: Sequence[Broker]) -> dict[str, float]:
-    """What Flowstone's brokers have done so far, by the keys of BUDGETS."""
+def metrics_of(nodes: Sequence[Broker]) -> str:
+    """The metrics of Flowstone's brokers, one after the other."""
     metrics = ""
     for node in nodes:
         with urlopen(re.findall(r'"metrics":"(http[^"]+)"', node.log.read_text())[-1]) as page:
             metrics += page.read().decode()
+    return metrics
 
-    def total(prefix: str) -> float:
-        return sum(float(line.split()[-1]) for line in metrics.splitlines() if line.startswith(prefix))
 
+def total(metrics: str, prefix: str) -> float:
+    return sum(float(line.split()[-1]) for line in metrics.splitlines() if line.startswith(prefix))
+
+
+def counts(nodes: Sequence[Broker]) -> dict[str, float]:
+    """What Flowstone's brokers have done so far, by the keys of BUDGETS."""
+    metrics = metrics_of(nodes)
     threads = measure.scheduled([node.pids[0] for node in nodes], SHARD_THREADS)
     status = "".join(Path(f"/proc/{thread}/status").read_text() for thread in threads)
     return {
-        "commits": total("flowstone_commit_groups_total"),
+        "commits": total(metrics, "flowstone_commit_groups_total"),
         "wake_ups": sum(map(int, re.findall(r"^voluntary_ctxt_switches:\s+(\d+)", status, re.M))),
-        "fetches": total('kafka_network_requestmetrics_requests_total{request="Fetch'),
+        "fetches": total(metrics, 'kafka_network_requestmetrics_requests_total{request="Fetch'),
     }
 
 
@@ -113,6 +123,24 @@ def wide_requests(bench: Untyped, row: Untyped, side: brokers.Side) -> dict[str,
                         break
         bench.progress("measuring")
         return light_load(cluster, bench.seconds if bench.is_quick else row.seconds)
+
+
+def unequal_shards(bench: Untyped, _row: object, side: brokers.Side) -> dict[str, Any]:
+    """Counts the messages between shards for a request. All shards are in use, as under a high load."""
+    settings = METRICS | {"flowstone.memory.bytes": str(2 << 30), "flowstone.memory.pretouch": "false", "flowstone.shard.placement": "fixed"}
+    kinds = [replace(side.kind, pinned=tuple(CPUS), settings=settings | {"flowstone.shards": str(count)}) for count in UNEQUAL_SHARDS]
+    with replicated.running(kinds) as cluster:
+        cluster.create_topic(TOPIC, 100)
+        cluster.wait_until_whole()
+        with producers(cluster, batches=22, rate=2):
+            bench.sleep(4)
+            before = metrics_of(cluster.brokers)
+            bench.sleep(10)
+            after = metrics_of(cluster.brokers)
+    messages = total(after, SHARD_MESSAGES) - total(before, SHARD_MESSAGES)
+    requests = total(after, PRODUCES) - total(before, PRODUCES)
+    sample: dict[str, Any] = starts.told({"messages": messages / requests})
+    return sample
 
 
 def evenness(bench: Untyped, _row: object, side: brokers.Side) -> dict[str, Any]:
