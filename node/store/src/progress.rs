@@ -224,6 +224,11 @@ impl LogDir {
         }
     }
 
+    /// How long batches wait for their flush, if that limits the producers of this directory.
+    pub fn limiting_flush_wait(&self) -> Option<Duration> {
+        lock(&self.drive().router).limiting_wait(now())
+    }
+
     /// How long the oldest running commit of any shard, or the test write, has been running. The time in which this shard did not
     /// run is no evidence against the disk, and does not count.
     pub fn oldest_write_age(&self) -> Duration {

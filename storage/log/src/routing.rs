@@ -45,6 +45,11 @@ const COPIED_BYTES: u64 = 8 << 10;
 /// The same on a busy disk. In its own pages, a run takes 4 KiB more of the bandwidth on average.
 const BUSY_COPIED_BYTES: u64 = 64 << 10;
 
+/// Flushing limits the producers of a disk under load if their batches wait for so long on average,
+const LIMITING_WAIT_MIN: Duration = Duration::from_millis(10);
+/// in each window of so much time. A burst or a single stall is shorter.
+const LIMITING_FOR_MIN: Duration = Duration::from_secs(10);
+
 /// Where batches become durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Route {
@@ -136,6 +141,8 @@ pub struct Router {
     pause_windows: u32,
     windows_to_trial: u32,
     window: Window,
+    /// Since when each window has had a long wait, and the wait in the last one.
+    long_waits: Option<(Instant, Duration)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -303,11 +310,20 @@ impl Default for Router {
             pause_windows: FIRST_PAUSE_WINDOWS,
             windows_to_trial: FIRST_PAUSE_WINDOWS,
             window: Window::default(),
+            long_waits: None,
         }
     }
 }
 
 impl Router {
+    /// How long batches wait for their flush, if that has limited the disk's producers for a while, and still does.
+    pub fn limiting_wait(&self, now: Instant) -> Option<Duration> {
+        let (since, wait) = self.long_waits?;
+        // Without commits, no window ends.
+        let is_current = now.since(self.window.began) < LIMITING_FOR_MIN;
+        (is_current && self.window.began.since(since) >= LIMITING_FOR_MIN).then_some(wait)
+    }
+
     /// The route of medium writes now.
     const fn current(&self) -> Route {
         match self.phase {
@@ -332,13 +348,22 @@ impl Router {
                 self.end_trial(true); // The backlog went away on the route that was tried.
             }
             self.phase = Phase::Quiet;
+            self.long_waits = None;
         } else if u128::from(totals.durable_bytes) >= WINDOW_BACKLOGS_MIN * backlog_bytes {
             let wait_nanos = totals.backlog_byte_nanos / u128::from(totals.progress().max(1));
             self.end_loaded_window(self.current().cost(wait_nanos));
+            self.note_wait(totals, now);
         } else {
             return;
         }
         self.window = Window { began: now, ..Window::default() };
+    }
+
+    fn note_wait(&mut self, totals: DiskTotals, now: Instant) {
+        let nanos = totals.backlog_byte_nanos / u128::from(totals.durable_bytes.max(1));
+        let wait = Duration::from_nanos(nanos as u64);
+        let since = self.long_waits.map_or(now, |(since, _)| since);
+        self.long_waits = (wait >= LIMITING_WAIT_MIN).then_some((since, wait));
     }
 
     fn end_loaded_window(&mut self, cost: u128) {

@@ -57,7 +57,7 @@ pub fn diagnose_cluster(cluster: &ClusterFacts) -> Vec<Finding> {
 }
 
 /// The check and the advice for each kind of symptom.
-const SYMPTOMS: [(Kind, &str, &str); 7] = [
+const SYMPTOMS: [(Kind, &str, &str); 8] = [
     (
         Kind::Restarts,
         "restarts",
@@ -67,6 +67,11 @@ const SYMPTOMS: [(Kind, &str, &str); 7] = [
         Kind::SlowDisk,
         "slow disks",
         "Producers wait for each flush. Look for errors with `journalctl -k` and `nvme smart-log`. `flowstone cluster drain` moves the leaders off the broker.",
+    ),
+    (
+        Kind::FlushLimit,
+        "flushing",
+        "The drive flushes no more than it gets now. Raise the producers' batch.size and linger.ms, or add a drive. Or set flowstone.durability=written for the busy topics, which then acknowledge before the flush, as in Apache Kafka. `flowstone size` compares the three.",
     ),
     (
         Kind::SlowReplicas,

@@ -32,6 +32,8 @@ pub enum Kind {
     DamagedSegment = 9,
     /// A topic with `flowstone.value.validation=report` has taken records that do not fit their schemas.
     InvalidRecords = 10,
+    /// Producers send more than a log directory can flush.
+    FlushLimit = 11,
 }
 
 schema! {

@@ -125,8 +125,8 @@ impl Watch {
         }
     }
 
-    /// All shards share the record of a disk's progress, so only one of them `reports_hangs`.
-    fn look_at_disks(&mut self, now: Instant, node: NodeId, store: &Store, reports_hangs: bool) {
+    /// All shards share the record of a disk's progress, so only one of them `reports_for_all`.
+    fn look_at_disks(&mut self, now: Instant, node: NodeId, store: &Store, reports_for_all: bool) {
         // Flushes that a pause has interrupted end by the next look. That look begins a new window, and judges nothing.
         if now.since(std::mem::replace(&mut self.looked_at, now)) > LOOK_LATE {
             self.flushes = Default::default();
@@ -138,15 +138,16 @@ impl Watch {
         let next = (now, store.commits().map(|(_, commits)| commits).collect());
         let (_, before) = std::mem::replace(&mut self.flushes, next);
         for ((dir, commits), before) in store.commits().zip(before) {
+            let subject = || format!("broker {node} {}", dir.path().display());
             let hanging =
-                reports_hangs.then(|| hang(dir.oldest_write_age(), dir.has_hanging_reads()));
+                reports_for_all.then(|| hang(dir.oldest_write_age(), dir.has_hanging_reads()));
             if let Some(text) = hanging.flatten().or_else(|| slowness(before, commits)) {
-                self.note(
-                    now,
-                    Kind::SlowDisk,
-                    format!("broker {node} {}", dir.path().display()),
-                    || text,
-                );
+                self.note(now, Kind::SlowDisk, subject(), || text);
+            }
+            if reports_for_all && let Some(wait) = dir.limiting_flush_wait() {
+                let ms = wait.as_millis();
+                let text = || format!("flushing limits the producers: a batch waits for {ms} ms");
+                self.note(now, Kind::FlushLimit, subject(), text);
             }
         }
     }

@@ -151,3 +151,19 @@ fn a_log_leaves_the_journal_after_its_write_back() {
     assert!(!disk.routing().wants_write_back(100, MB));
     assert_eq!(disk.routing().route(MEDIUM, MEDIUM), Segments);
 }
+
+#[test]
+fn flushing_is_the_limit_only_while_batches_keep_waiting() {
+    let mut disk = Disk::new();
+    let mut wait_ms = |seconds, load| {
+        disk.run(seconds, load, load);
+        disk.router.limiting_wait(disk.now).map(|wait| wait.as_millis())
+    };
+    assert_eq!(wait_ms(20, LIGHT), None);
+    assert_eq!(wait_ms(20, saturating(500)), None, "a batch waits for 2 ms");
+    assert_eq!(wait_ms(9, saturating(40)), None);
+    assert_eq!(wait_ms(2, saturating(40)), Some(25));
+    assert_eq!(wait_ms(1, LIGHT), None);
+    assert_eq!(wait_ms(11, saturating(40)), Some(25));
+    assert_eq!(disk.router.limiting_wait(disk.now.after(LIMITING_FOR_MIN)), None);
+}
