@@ -15,7 +15,7 @@ import places  # First: it makes tools/testing/clients/harness importable.
 import agenda
 import drives
 import flame
-import fleet
+import fleets
 import keyed
 import omb
 import page
@@ -159,12 +159,12 @@ def open_hosts(bench, turns, results, stack):
         bench.say(line)
     if done := len(bench.parts.done.keys() & bench.seconds_of_parts.keys()):
         bench.say(f"This continues the run in {bench.parts.folder}: {done} of {len(bench.seconds_of_parts)} parts are done. AGAIN=1 begins anew")
-    bench.fleet = stack.enter_context(fleet.opened(needs, bench.say))
+    bench.fleet = stack.enter_context(fleets.opened(needs, bench.say))
     for row, _side, _number in turns:
         try:
             keyed.lay_out(bench.fleet, row.run, options)
         except ValueError as error:
-            raise fleet.Unfit(str(error)) from None
+            raise fleets.Unfit(str(error)) from None
     results.of_hosts = {"hosts": agenda.hosts_of(bench.fleet), "command": agenda.command()}
 
 
@@ -183,7 +183,7 @@ def run(bench, turns, results):
     except KeyboardInterrupt:
         bench.say("interrupted: what there is so far follows")
         return None
-    except (fleet.Unfit, ClientFailed) as unfit:
+    except (fleets.Unfit, ClientFailed) as unfit:
         sys.exit("\n".join(["The run cannot begin:", *(f"  {reason}" for reason in unfit.args)]))
     except HostLost as loss:
         bench.say(f"FAILED: {loss}")

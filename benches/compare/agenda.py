@@ -12,7 +12,7 @@ import search
 from brokers import Side
 from connection import LOCAL, Login
 from deployed import PASSWORD_FILE
-from fleet import Fleet, Needs
+from fleets import Fleet, Needs
 from harness.places import KAFKA_4_4_LIBS
 from secured import Untyped
 

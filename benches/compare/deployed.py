@@ -13,7 +13,7 @@ import facts
 import nodes
 from clients import ClientFailed
 from connection import Host, HostError, HostLost, Program, in_parallel
-from fleet import Fleet
+from fleets import Fleet
 from harness.until import HANG_SECONDS
 
 POLL_SECONDS = 0.5

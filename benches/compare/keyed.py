@@ -19,7 +19,7 @@ import topology
 from brokers import Side
 from connection import HostLost
 from deployed import Access, Deployed
-from fleet import Fleet, Server
+from fleets import Fleet, Server
 from places import CPUS
 from producers import Setting
 from search import UNLIMITED, Step

@@ -9,7 +9,7 @@ import counters
 from connection import Program
 from counters import Reading, Spent, Watched
 from deployed import Deployed
-from fleet import Server
+from fleets import Server
 from limits import Usage
 
 # What a handshake counts as if it fails.
