@@ -681,7 +681,8 @@ def test_no_secret_reaches_the_link(sites: Sites, new_mirror: NewMirror, name: s
     assert [json.loads(value) for value in transactions.read(b.bootstrap, f"a.{name}")] == [{"id": 1}]
     eventually(lambda: [(row["state"], row["lag"]) for row in mirror.status("--rules")] == [("stopped", 1), ("mirrored", 0)])
     # Without the flag, no record is read: the command may run at the target.
-    eventually(lambda: f"{name}-0 is stopped: the mirror's log has the reason" in mirror.fails("status", 1))
+    eventually(lambda: any(row["state"] == "stopped" for row in mirror.status()))
+    assert f"{name}-0 is stopped: the mirror's log has the reason" in mirror.fails("status", 1)
     cause = mirror.fails("status --rules", 1)
     assert f"{name}-0 is stopped" in cause
     assert "SECRET" not in cause
