@@ -48,8 +48,9 @@ fn check_disk(broker: &Broker, dir: &LogDir, watch: &mut DiskWatch, check: Check
     let test =
         recent.test_took.map(TestWrite::Took).or(recent.test_running.map(TestWrite::Running));
     // The kernel writes dirty pages back in bursts, which delay a test write on a healthy disk too.
-    let test_limit =
-        check.timing.limit * if recent.has_dirty_pages { WRITE_BACK_LIMITS } else { 1 };
+    let write_back_delay =
+        check.timing.limit * if recent.has_dirty_pages { WRITE_BACK_LIMITS } else { 0 };
+    let test_limit = check.timing.limit.max(write_back_delay);
     let late_test = recent.test_running.filter(|age| *age >= test_limit);
     // The last two show that a disk hangs which has no commits: it gets new logs, or a health check has tested it.
     let has_late_commit = recent.running >= check.timing.interval()
@@ -59,7 +60,8 @@ fn check_disk(broker: &Broker, dir: &LogDir, watch: &mut DiskWatch, check: Check
     // Commits to the page cache go on while the disk hangs, so the test write stands for them.
     let commit_running =
         recent.running.max(late_test.filter(|_| recent.has_dirty_pages).unwrap_or_default());
-    let sample = DiskSample { has_late_commit, commit_running, bytes: recent.bytes, test };
+    let sample =
+        DiskSample { has_late_commit, commit_running, bytes: recent.bytes, write_back_delay, test };
     let speed = watch.check(check, sample);
     if let (DiskSpeed::Slow, Some(test)) = (speed, test) {
         let subject = format!("broker {} {}", broker.node.id, dir.path().display());

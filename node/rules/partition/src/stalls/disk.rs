@@ -1,7 +1,7 @@
 //! Whether the disk of a log directory is slow.
 //!
 //! A late group commit is only a reason to look, because it may be large or may have waited for a CPU. Small test writes decide.
-//! A disk that still commits many bytes is busy, not slow.
+//! A disk that still commits many bytes is busy, not slow. So is one that may be writing the page cache back.
 //!
 //! A commit may also hang alone, as on one bad member of a RAID. Then its age decides.
 
@@ -37,6 +37,8 @@ pub struct DiskSample {
     pub commit_running: Duration,
     /// The bytes of its group commits.
     pub bytes: u64,
+    /// For how long the kernel's write-back may delay a test write. Zero without dirty pages.
+    pub write_back_delay: Duration,
     /// The test write.
     pub test: Option<TestWrite>,
 }
@@ -77,8 +79,9 @@ impl DiskWatch {
             self.late_since = now.before(timing.interval());
             self.speed = if sample.has_late_commit { Testing } else { Quick };
         } else if time >= timing.slow_write() {
-            let is_busy = u128::from(sample.bytes) * 1_000_000
+            let commits_much = u128::from(sample.bytes) * 1_000_000
                 >= BUSY_BYTES_PER_SECOND * timing.interval().as_micros();
+            let is_busy = commits_much || time < sample.write_back_delay;
             if is_late || is_busy || (has_ended && time < Timing { limit: patience }.slow_write()) {
                 self.late_since = now;
             }

@@ -47,6 +47,7 @@ const HEALTHY: DiskSample = DiskSample {
     has_late_commit: false,
     commit_running: ms(0),
     bytes: 0,
+    write_back_delay: ms(0),
     test: Some(TestWrite::Took(ms(10))),
 };
 const CRAWLS: DiskSample = DiskSample {
@@ -119,6 +120,15 @@ fn a_busy_disk_is_not_slow() {
     for _ in 0..100 {
         assert_eq!([checks.disk(1, HEALTHY), checks.disk(4, CRAWLS)], [Quick, Doubtful]);
     }
+}
+
+#[test]
+fn a_disk_that_writes_dirty_pages_back_is_not_slow_unless_it_hangs() {
+    let mut checks = Checks::default();
+    let writes_back = DiskSample { write_back_delay: ms(5000), ..CRAWLS };
+    assert_eq!(checks.disk(100, writes_back), Doubtful);
+    let hangs = DiskSample { test: Some(TestWrite::Running(ms(5000))), ..writes_back };
+    assert_eq!([checks.disk(4, hangs), checks.disk(1, hangs)], [Doubtful, Slow]);
 }
 
 #[test]
