@@ -22,6 +22,11 @@ pub(crate) const fn steps_for(bytes: usize) -> usize {
     VALUE_STEPS_MIN + STEPS_PER_BYTE_MAX * bytes
 }
 
+/// The steps of one search within a validation. They suffice to try each instruction, and the rest of the text, at each byte.
+pub(crate) fn search_steps(bytes: usize, instructions: usize) -> usize {
+    steps_for(bytes).saturating_add((bytes + 1).saturating_mul(bytes + instructions))
+}
+
 /// The steps that the validation of so many bytes may take. They suffice to try each of a schema's `parts` on each byte.
 pub(crate) fn validation_steps(bytes: usize, parts: usize) -> usize {
     (VALIDATION_STEPS_MIN + (STEPS_PER_BYTE_MAX + parts) * bytes).min(VALIDATION_STEPS_MAX)

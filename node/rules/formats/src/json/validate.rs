@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use super::compile::{Check, INTEGER, Members, Node, TYPES};
 use super::constants::Listed;
 use super::number::Decimal;
-use super::pattern::{OutOfSteps, Pattern};
+use super::pattern::{OutOfSteps, Pattern, Unfinished};
 use super::resolve::Draft;
 use super::tape::{Id, Kind, Tape, Value};
 use super::{Schema, Subschema};
@@ -108,6 +108,17 @@ impl From<Refusal<'_>> for InvalidValue {
 impl From<OutOfSteps> for Refusal<'_> {
     fn from(_: OutOfSteps) -> Self {
         Self::TooComplex
+    }
+}
+
+impl From<Unfinished> for Refusal<'_> {
+    fn from(unfinished: Unfinished) -> Self {
+        match unfinished {
+            Unfinished::Effort => Self::TooComplex,
+            Unfinished::Backtracking => {
+                Self::Flaw("a pattern backtracks too much to end within the limits of steps")
+            }
+        }
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! The matcher backtracks, as those of Java and JavaScript do. It is our own because it must count its steps, which neither
 //! `regex` nor `fancy-regex` can report. A program is as long as its pattern: `x{1,9999}` is one instruction.
+//!
+//! A search remembers where a loop has failed, so a pattern such as `^([a-z]+\.?)+@` takes quadratic time, and not exponential time.
 
 mod parse;
 
@@ -10,16 +12,29 @@ use std::sync::Arc;
 pub(super) use parse::Patterns;
 use regex::Regex;
 
+use crate::limits::{search_steps, steps_for};
+
 /// One step of a validation pays for so many instructions or characters.
 const OPERATIONS_PER_STEP: usize = 8;
 /// Looking a character up in a Unicode property costs so many.
 const OPERATIONS_PER_PROPERTY: usize = 24;
 /// The most choices that one search may return to.
 const FRAMES_MAX: usize = 1 << 21;
+/// The most bits in which a search remembers its loops. A search that needs more remembers nothing.
+const TRIED_BITS_MAX: usize = 1 << 18;
 
 /// A search or a validation has used all its steps.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OutOfSteps;
+
+/// Why a search within a validation has no result.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Unfinished {
+    /// The validation lacks steps or memory.
+    Effort,
+    /// The search has used the steps that its text allows. More effort would change nothing.
+    Backtracking,
+}
 
 #[derive(Debug)]
 pub(super) struct Pattern {
@@ -55,6 +70,8 @@ enum Instruction {
         min: usize,
         max: usize,
         is_greedy: bool,
+        /// Whether the rest of the search depends only on the position, once the loop has its `min` rounds.
+        is_remembered: bool,
         exit: usize,
     },
     Round(usize),
@@ -118,34 +135,56 @@ impl Set {
 }
 
 impl Pattern {
-    /// Whether the pattern matches any part of the text.
-    pub(super) fn is_found(&self, text: &str, steps: &mut usize) -> Result<bool, OutOfSteps> {
-        self.is_found_within(text, steps, usize::MAX)
+    fn new(mut program: Vec<Instruction>, registers: usize, groups: Vec<usize>) -> Self {
+        // Before this instruction, a search also depends on a group's text, on a count of rounds, or on an outer search.
+        let mut dependent_end = if groups.is_empty() { 0 } else { program.len() };
+        for (here, instruction) in program.iter_mut().enumerate() {
+            match instruction {
+                Instruction::Look { exit, .. } => dependent_end = dependent_end.max(here + *exit),
+                Instruction::Loop { min, max, is_remembered, exit, .. } => {
+                    *is_remembered = here >= dependent_end && *max == usize::MAX;
+                    if *min > 1 || (2..usize::MAX).contains(max) {
+                        dependent_end = dependent_end.max(here + *exit);
+                    }
+                }
+                _ => {}
+            }
+        }
+        Self { program, registers, groups }
     }
 
-    /// The same with a limit of memory.
+    /// Whether the pattern matches any part of the text.
+    pub(super) fn is_found(&self, text: &str, steps: &mut usize) -> Result<bool, OutOfSteps> {
+        let mut search = Search::new(self, text, *steps, usize::MAX);
+        let is_found = search.anywhere();
+        *steps = if is_found.is_ok() { search.steps_left() } else { 0 };
+        is_found
+    }
+
+    /// The same with a limit of memory, and with no more of the steps than the length of the text allows.
     pub(super) fn is_found_within(
         &self,
         text: &str,
         steps: &mut usize,
         memory_bytes: usize,
-    ) -> Result<bool, OutOfSteps> {
-        let mut search = Search {
-            frames_max: FRAMES_MAX.min(memory_bytes / (2 * size_of::<Frame>())),
-            pattern: self,
-            text,
-            registers: vec![0; self.registers],
-            frames: Vec::new(),
-            operations: steps.saturating_mul(OPERATIONS_PER_STEP),
-        };
+    ) -> Result<bool, Unfinished> {
+        let allowed = search_steps(text.len(), self.program.len());
+        let given = allowed.min(*steps);
+        let mut search = Search::new(self, text, given, memory_bytes);
         let is_found = search.anywhere();
-        *steps = if is_found.is_ok() { search.operations / OPERATIONS_PER_STEP } else { 0 };
-        is_found
+        *steps -= given - search.steps_left();
+        is_found.map_err(|OutOfSteps| {
+            if given < allowed || search.lacks_memory() {
+                Unfinished::Effort
+            } else {
+                Unfinished::Backtracking
+            }
+        })
     }
 
     /// The same with steps of its own. A search that uses them all has found nothing.
     pub(super) fn is_found_soon(&self, text: &str) -> bool {
-        self.is_found(text, &mut crate::limits::steps_for(text.len())).unwrap_or(false)
+        self.is_found(text, &mut steps_for(text.len())).unwrap_or(false)
     }
 }
 
@@ -171,9 +210,31 @@ struct Search<'a> {
     frames: Vec<Frame>,
     frames_max: usize,
     operations: usize,
+    /// A bit for each pair of registers and each position: whether the search has gone on from there. It begins empty.
+    tried: Vec<u64>,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    fn new(pattern: &'a Pattern, text: &'a str, steps: usize, memory_bytes: usize) -> Self {
+        Self {
+            pattern,
+            text,
+            registers: vec![0; pattern.registers],
+            frames: Vec::new(),
+            frames_max: FRAMES_MAX.min(memory_bytes / (2 * size_of::<Frame>())),
+            operations: steps.saturating_mul(OPERATIONS_PER_STEP),
+            tried: Vec::new(),
+        }
+    }
+
+    const fn steps_left(&self) -> usize {
+        self.operations / OPERATIONS_PER_STEP
+    }
+
+    const fn lacks_memory(&self) -> bool {
+        self.frames.len() > self.frames_max
+    }
+
     fn anywhere(&mut self) -> Result<bool, OutOfSteps> {
         self.pay(OPERATIONS_PER_STEP + self.registers.len() / 8)?;
         let is_anchored = matches!(self.pattern.program[0], Instruction::Assert(Assertion::Start));
@@ -235,11 +296,16 @@ impl Search<'_> {
                     at += again.len();
                 }
                 Instruction::Enter(register) => self.set(register, 0),
-                Instruction::Loop { register, min, max, is_greedy, exit } => {
+                Instruction::Loop { register, min, max, is_greedy, is_remembered, exit } => {
                     match self.pair(register) {
                         [rounds, began] if rounds > min && began == at => holds = false,
                         [rounds, _] if rounds < min => {}
                         [rounds, _] if rounds == max => next = here + exit,
+                        [(1..), began]
+                            if is_remembered && began != at && self.was_tried(register, at)? =>
+                        {
+                            holds = false;
+                        }
                         _ if is_greedy => self.choice(here + exit, at, at),
                         _ => {
                             self.choice(next, at, at);
@@ -265,6 +331,25 @@ impl Search<'_> {
                 (next, at) = choice;
             }
         }
+    }
+
+    /// Whether the loop with this register has been at this position before, and so has failed there. Notes the position.
+    fn was_tried(&mut self, register: usize, at: usize) -> Result<bool, OutOfSteps> {
+        let positions = self.text.len() + 1;
+        let bits = self.registers.len() / 2 * positions;
+        if bits > TRIED_BITS_MAX {
+            return Ok(false);
+        }
+        if self.tried.is_empty() {
+            self.tried = vec![0; bits.div_ceil(64)];
+            self.pay(self.tried.len() / 8)?;
+        }
+        let bit = register / 2 * positions + at;
+        let word = &mut self.tried[bit / 64];
+        let mask = 1 << (bit % 64);
+        let was_tried = *word & mask != 0;
+        *word |= mask;
+        Ok(was_tried)
     }
 
     /// Where the search goes on if the inner search succeeds.
@@ -323,7 +408,7 @@ impl Search<'_> {
 
     fn pay(&mut self, operations: usize) -> Result<(), OutOfSteps> {
         self.operations = self.operations.checked_sub(operations).ok_or(OutOfSteps)?;
-        if self.frames.len() > self.frames_max { Err(OutOfSteps) } else { Ok(()) }
+        if self.lacks_memory() { Err(OutOfSteps) } else { Ok(()) }
     }
 }
 

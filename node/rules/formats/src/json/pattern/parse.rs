@@ -105,7 +105,7 @@ impl<'a> Parser<'a> {
         program.push(Instruction::Match);
         program.shrink_to_fit();
         self.groups.truncate(self.groups_needed);
-        Ok(Pattern { program, registers: self.registers, groups: self.groups })
+        Ok(Pattern::new(program, self.registers, self.groups))
     }
 
     fn alternatives(&mut self, depth: usize) -> Parsed<Program> {
@@ -235,7 +235,14 @@ impl<'a> Parser<'a> {
         } else {
             let register = self.two_registers();
             let length = body.len();
-            let head = Instruction::Loop { register, min, max, is_greedy, exit: length + 3 };
+            let head = Instruction::Loop {
+                register,
+                min,
+                max,
+                is_greedy,
+                is_remembered: false,
+                exit: length + 3,
+            };
             let head = [Instruction::Enter(register), head, Instruction::Round(register)];
             body = around(head, body, Instruction::Back(length + 2));
         }

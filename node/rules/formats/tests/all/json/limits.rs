@@ -1,7 +1,7 @@
 //! Large and hostile schemas and values. Each test has the 2 MiB of stack that the broker's threads have.
 
 use flowstone_formats::limits::{DEPTH_MAX, INCOMPATIBILITIES_MAX};
-use flowstone_formats::{Form, Format, Schema, TooComplex};
+use flowstone_formats::{Effort, Form, Format, Payload, Schema, TooComplex};
 
 use super::patterns::{finds, pattern};
 use super::{differences, json, schema, validate};
@@ -115,9 +115,9 @@ fn levels_are_limited() {
 #[test]
 fn patterns_have_limits_of_steps_and_size() {
     let hostile = "a".repeat(40);
-    assert_is_too_complex(&schema("{'not':{'pattern':'(a+)+b'}}"), &format!("'{hostile}'"));
+    assert_is_too_complex(&schema("{'not':{'pattern':'(a+){1,99}b'}}"), &format!("'{hostile}'"));
     let writer = format!("{{'properties':{{'{hostile}':true}}}}");
-    let reader = "{'patternProperties':{'(a+)+b':true}}";
+    let reader = "{'patternProperties':{'(a+){1,99}b':true}}";
     assert_eq!(schema(reader).incompatibilities(&schema(&writer)), Err(TooComplex));
 
     let repeated = pattern("^(?:.{1,9999}){1,9999}$");
@@ -126,6 +126,36 @@ fn patterns_have_limits_of_steps_and_size() {
     assert!(
         pattern(&"a".repeat(1 << 20 | 1)).check_new().unwrap_err().0.ends_with("more than 1 MiB")
     );
+}
+
+#[test]
+fn a_short_text_gets_its_verdict_in_few_steps() {
+    let value = json("'maximilian.mustermann.junior.example.com'");
+    let payload = Payload { indexes: &[], bytes: value.as_bytes() };
+    let effort = Effort { steps: 20_000, ..Effort::UNLIMITED };
+    for (text, cause) in [
+        ("^([a-zA-Z0-9]+[._-]?)+@", "keyword pattern"),
+        ("^([a-zA-Z0-9]+[._-]?){1,64}@", "within the limits"),
+    ] {
+        let verdict = pattern(text).validate_within(payload, effort).expect(text);
+        assert!(verdict.unwrap_err().cause.contains(cause), "{text}");
+    }
+}
+
+#[test]
+fn a_valid_value_may_fail_a_pattern_slowly() {
+    let login = schema("{'anyOf':[{'pattern':'^([a-z]+[._-]?)+@'},{'pattern':'^[a-z]+$'}]}");
+    assert_eq!(validate(&login, &format!("'{}'", "a".repeat(200))), Ok(()));
+    let note = schema("{'not':{'pattern':'.*secret.*'}}");
+    assert_eq!(validate(&note, &format!("'{}'", "a".repeat(1000))), Ok(()));
+}
+
+#[test]
+fn a_search_that_lacks_memory_has_no_verdict() {
+    let value = json(&format!("'{}'", "ab".repeat(1000)));
+    let payload = Payload { indexes: &[], bytes: value.as_bytes() };
+    let effort = Effort { steps: 9_000_000, memory_bytes: 20_000 };
+    assert_eq!(pattern("^(ab)*$").validate_within(payload, effort), None);
 }
 
 #[test]

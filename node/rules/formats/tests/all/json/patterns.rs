@@ -33,6 +33,10 @@ b+c | abbcd | ac
 ^(a|b)(?<second>c+)\1\k<second>$ | bccbcc | bccacc
 ^(?:ab){2,3}?$ | ababab | ab
 ^(a*)*(|b)+$ | aab | ba
+^(?:(?:a|aa)+b?){3}$ | aaa | aa
+^(?:(?:aa|a)+){3}$ | aaa | aa
+^(?:(?=(?:a|b)+c).)+c$ | abc | abd
+^(a|ab)(?:b|c)+\1$ | abcab | abcb
 \bcat\B | a cats | a cat
 ^\p{Lu}\P{L}[\p{Nd}x]\p{Alpha}$ | É-٣a | É-٣é
 (?i)^ab(?-i:c)[^d]$ | ABce | ABcD
