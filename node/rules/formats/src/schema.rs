@@ -155,10 +155,13 @@ impl Schema {
         }
     }
 
-    /// The text that another registry stores for this schema. Only Protobuf has one.
+    /// The text that another registry stores for this schema, if that registry changes more than the order and the white space.
     pub fn rendered(&self, rendering: Rendering) -> Option<String> {
         match self {
             Self::Protobuf(schema) => Some(schema.rendered(rendering)),
+            Self::Json(schema) if rendering == Rendering::KarapaceText => {
+                Some(schema.with_numbers_of_karapace())
+            }
             Self::Avro(_) | Self::Json(_) => None,
         }
     }

@@ -162,6 +162,7 @@ pub fn read_version(
     Ok(Version {
         number,
         is_deleted: it.deleted.unwrap_or(false),
+        author: schema.author,
         schema: Arc::new(schema),
         offset: it.offset.unwrap_or(offset),
         time_ms: it.ts.unwrap_or(0),
@@ -183,7 +184,7 @@ pub fn version(subject: &str, version: &Version, keeps_offset: bool) -> Record {
     let Version { number, schema, .. } = version;
     let head =
         Object::new().with("subject", subject).with("version", number).with("id", &schema.id);
-    let is_of_karapace = schema.author == Author::Karapace;
+    let is_of_karapace = version.author == Author::Karapace;
     let head = if is_of_karapace {
         schema.annotate(head, &schema.references)
     } else {

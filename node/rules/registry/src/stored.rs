@@ -16,7 +16,7 @@ pub const LATEST: i32 = -1;
 /// What a record tells of the registry that wrote it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Author {
-    /// The record has a time. Karapace never writes one.
+    /// The record has a time, as those of the brokers have. Confluent's registry adds one only to a record that it writes again.
     Timed,
     /// The record has no time.
     Untimed,

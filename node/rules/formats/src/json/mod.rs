@@ -82,8 +82,15 @@ impl Schema {
 
     pub(crate) fn text(&self, form: Form) -> String {
         let mut json = Json::of(self.root().value());
-        rewrite(&mut json, form);
+        rewrite(&mut json, form, number::as_in_java);
         if form == Form::Indented { format!("{json:#}") } else { json.to_string() }
+    }
+
+    /// The text with the numbers that Karapace stores.
+    pub(crate) fn with_numbers_of_karapace(&self) -> String {
+        let mut json = Json::of(self.root().value());
+        rewrite(&mut json, Form::Stored, number::as_in_karapace);
+        json.to_string()
     }
 
     pub(crate) fn incompatibilities(
@@ -138,17 +145,17 @@ impl Schema {
     }
 }
 
-/// Spells numbers as Confluent's registry does. Normalising also sorts members, in Java's order of strings.
-fn rewrite(json: &mut Json, form: Form) {
+/// Spells each number anew. Normalising also sorts members, in Java's order of strings.
+fn rewrite(json: &mut Json, form: Form, spell: fn(&str) -> String) {
     match json {
-        Json::Number(text) => *text = number::as_in_java(text),
-        Json::Array(elements) => elements.iter_mut().for_each(|it| rewrite(it, form)),
+        Json::Number(text) => *text = spell(text),
+        Json::Array(elements) => elements.iter_mut().for_each(|it| rewrite(it, form, spell)),
         Json::Object(members) => {
             if form == Form::Normalized {
                 members.sort_by(|(a, _), (b, _)| a.encode_utf16().cmp(b.encode_utf16()));
             }
             for (_, member) in members {
-                rewrite(member, form);
+                rewrite(member, form, spell);
             }
         }
         Json::Null | Json::Bool(_) | Json::String(_) => {}

@@ -112,6 +112,15 @@ pub(super) fn as_in_java(text: &str) -> String {
     with_point(&padded, padded.len() - scale as usize)
 }
 
+/// A number as Karapace stores it. Any number but an integer of 64 bits becomes a double: `1.50` is `1.5`, and `1e3` is `1000.0`.
+pub(super) fn as_in_karapace(text: &str) -> String {
+    let is_integer = text.parse::<i64>().is_ok() || text.parse::<u64>().is_ok();
+    match text.parse::<f64>() {
+        Ok(double) if !is_integer && double.is_finite() => format!("{double:?}"),
+        _ => text.to_owned(),
+    }
+}
+
 /// The sign, the digits before and after the point, and the exponent.
 fn parts(text: &str) -> (&str, &str, &str, &str) {
     let (sign, rest) = text.split_at(usize::from(text.starts_with('-')));

@@ -40,7 +40,7 @@ const OPTIMIZE_MODES: [&str; 3] = ["SPEED", "CODE_SIZE", "LITE_RUNTIME"];
 pub enum Rendering {
     /// Karapace drops the services, the extensions and almost all options of a descriptor, also `map_entry`.
     KarapaceDescriptor,
-    /// Of a text, it drops the reserved values of enums, and spells some options differently.
+    /// Of a text, it drops the reserved values of enums, and spells some options differently. It also respells the numbers of a JSON schema.
     KarapaceText,
     /// Confluent's registry drops the custom options of a descriptor, except its own.
     ConfluentDescriptor,

@@ -3,7 +3,8 @@
 //! A text that equals a stored text needs no compilation, so even a stored schema that is invalid is found. Any other text is
 //! compared in its printed form, because another registry may have stored the same schema in another spelling.
 //!
-//! Other registries store only a part of a Protobuf file, above all of a descriptor. So a file also finds the text that they make of it.
+//! Other registries store only a part of a Protobuf file, above all of a descriptor, and Karapace respells the numbers of a
+//! JSON schema. So a file also finds the text that they make of it, but only among their own versions.
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -24,6 +25,7 @@ use crate::subject;
 use crate::table::Version;
 
 const ALL_AUTHORS: [Author; 3] = [Author::Timed, Author::Untimed, Author::Karapace];
+const OTHER_REGISTRIES: [Author; 2] = [Author::Untimed, Author::Karapace];
 
 /// A posted schema, for one subject.
 pub struct Candidate<'a> {
@@ -191,7 +193,7 @@ impl<'a> Deciding<'a> {
          -> Step<Option<&'a Version>> {
             for version in versions.iter().rev() {
                 if is_chosen(version)
-                    && authors.contains(&author_of(version))
+                    && authors.contains(&version.author)
                     && self.has_schema(version, candidate, likeness)?
                     && has_annotations(version)?
                 {
@@ -219,8 +221,8 @@ impl<'a> Deciding<'a> {
             (of_confluent.as_ref(), Likeness::Form, &[Author::Untimed]),
             (Some(candidate), Likeness::Form, &ALL_AUTHORS),
             (Some(candidate), Likeness::Meaning, &ALL_AUTHORS),
-            (of_confluent.as_ref(), Likeness::Normalized, &ALL_AUTHORS),
-            (of_karapace.as_ref(), Likeness::Normalized, &[Author::Karapace, Author::Untimed]),
+            (of_confluent.as_ref(), Likeness::Normalized, &OTHER_REGISTRIES),
+            (of_karapace.as_ref(), Likeness::Normalized, &OTHER_REGISTRIES),
         ] {
             if let Some(candidate) = candidate
                 && let Some(found) = search(candidate, likeness, authors)?
@@ -326,11 +328,6 @@ impl<'a> Deciding<'a> {
             || (candidate.references.len() == stored.len()
                 && keys(&candidate.references) == keys(stored))
     }
-}
-
-/// Versions with one id share their schema, which has the author of the first.
-fn author_of(version: &Version) -> Author {
-    if version.time().is_some() { Author::Timed } else { version.schema.author }
 }
 
 fn hash(text: &str) -> u32 {

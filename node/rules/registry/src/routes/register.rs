@@ -74,11 +74,21 @@ impl Deciding<'_> {
             self.evolved(&candidate, posted, may_read)?
         };
         let id = schema.id;
-        let time_ms = if schema.author == Author::Karapace { 0 } else { self.situation.now_ms };
+        let (author, time_ms) = if schema.author == Author::Karapace && self.is_of_karapace(subject)
+        {
+            (Author::Karapace, 0)
+        } else {
+            (Author::Timed, self.situation.now_ms)
+        };
         let version =
-            Version { number, is_deleted: false, schema, offset: 0, time_ms, unused: None };
+            Version { number, is_deleted: false, author, schema, offset: 0, time_ms, unused: None };
         let change = Change { version: Some(number), id: Some(id), ..self.change(Write) };
         self.write(respond(&version)?, self.records_for(version), change)
+    }
+
+    /// Whether the subject has Karapace's spelling. A subject that only shares an id with such a subject does not.
+    fn is_of_karapace(&self, subject: &str) -> bool {
+        self.table.version(subject, LATEST).is_some_and(|it| it.author == Author::Karapace)
     }
 
     /// A rule may encrypt fields, so a version without the rules of its predecessors would expose them.
@@ -145,11 +155,7 @@ impl Deciding<'_> {
             properties.insert(metadata::VERSION.to_owned(), number.to_string());
         }
         // Karapace finds a schema only in its own spelling. Its subjects keep that spelling, so that the way back stays open.
-        let follows_karapace = candidate.format == Format::Protobuf
-            && self
-                .table
-                .version(subject, LATEST)
-                .is_some_and(|it| it.schema.author == Author::Karapace);
+        let follows_karapace = candidate.format == Format::Protobuf && self.is_of_karapace(subject);
         let schema = &self.parsed(candidate)?.schema;
         let rendered = (follows_karapace && candidate.is_descriptor())
             .then(|| schema.rendered(Rendering::KarapaceDescriptor));

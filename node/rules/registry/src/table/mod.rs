@@ -12,7 +12,7 @@ use imbl::{OrdMap, OrdSet};
 use crate::ids::UsedIds;
 use crate::record::{Key, Record, Skip};
 use crate::settings::{Config, Mode};
-use crate::stored::{LATEST, StoredSchema};
+use crate::stored::{Author, LATEST, StoredSchema};
 use crate::subject::{self, ALL_CONTEXTS};
 
 /// The registry at one offset of `_schemas`. A clone shares its memory with the original.
@@ -46,6 +46,8 @@ pub type Versions = VecDeque<Version>;
 pub struct Version {
     pub number: u32,
     pub is_deleted: bool,
+    /// Of its own record. Versions with one id share their schema, which has the author of the first.
+    pub author: Author,
     pub schema: Arc<StoredSchema>,
     pub offset: i64,
     /// Zero if the record has no time.

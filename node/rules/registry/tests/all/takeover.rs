@@ -4,7 +4,7 @@ use flowstone_formats::{Format, Schema};
 use flowstone_registry::{Finding, FindingKind as Kind};
 use serde_json::{Value, json};
 
-use crate::harness::{Registry, avro, plus, schema_key, text};
+use crate::harness::{Registry, avro, schema_key, text};
 
 const FILE: &str = r#"syntax = "proto3"; package shop; import "google/protobuf/descriptor.proto";
     option optimize_for = CODE_SIZE; option java_package = "com.shop";
@@ -72,12 +72,58 @@ fn a_text_and_a_descriptor_keep_the_two_ids_that_karapace_gave_them() {
 #[test]
 fn a_descriptor_finds_the_text_of_confluent_without_its_custom_options() {
     let stored = file("").replace(", (secret) = true", "");
-    for more in [json!({}), json!({"ts": 1})] {
+    let mut it = Registry::new();
+    let more = json!({"schemaType": "PROTOBUF"});
+    it.store("s", 1, 7, &stored, more.clone());
+    it.store("s", 2, 8, &stored.replace(", deprecated = true", ""), more);
+    assert_eq!((it.register("s", &descriptor(&file(""))), it.batches), (json!(7), 0));
+}
+
+#[test]
+fn a_first_custom_option_makes_a_new_version_of_the_brokers_own_schema() {
+    let mut it = Registry::new();
+    let versions = [file("").replace(", (secret) = true", ""), file("")];
+    assert_eq!(versions.map(|text| it.register("s", &descriptor(&text))), [1, 2]);
+}
+
+#[test]
+fn a_new_subject_that_shares_an_id_with_karapace_stores_whole_files() {
+    let with = |field: &str| format!("syntax = 'proto3'; message M {{ {field} }}");
+    let next = descriptor(&with("int32 a = 1 [deprecated = true];"));
+    let mut it = Registry::new();
+    store_as_karapace(&mut it, 1, &with(""));
+    assert_eq!(it.register("new", &descriptor(&with(""))), 1);
+    for mut it in [it.fully_compacted(), it] {
+        assert_eq!(it.register("new", &next), 2);
+        assert!(it.ask("GET /schemas/ids/2")["schema"].as_str().unwrap().contains("deprecated"));
+    }
+}
+
+#[test]
+fn a_json_schema_finds_the_numbers_of_karapace() {
+    let text = |number: &str| format!(r#"{{"maximum":{number}}}"#);
+    let posted = |number: &str| json!({"schemaType": "JSON", "schema": text(number)});
+    for (own, of_karapace) in [
+        ("0.00", "0.0"),
+        ("1e6", "1000000.0"),
+        ("1.5e1", "15.0"),
+        ("0.000010", "1e-05"),
+        ("10.0E15", "1e+16"),
+        ("99999999999999999999", "1e+20"),
+    ] {
         let mut it = Registry::new();
-        let more = plus(more, json!({"schemaType": "PROTOBUF"}));
-        it.store("s", 1, 7, &stored, more.clone());
-        it.store("s", 2, 8, &stored.replace(", deprecated = true", ""), more);
-        assert_eq!((it.register("s", &descriptor(&file(""))), it.batches), (json!(7), 0));
+        it.store("s", 1, 7, &text(of_karapace), json!({"schemaType": "JSON"}));
+        assert_eq!(it.with("POST /subjects/s", &posted(own))["id"], 7, "{own}");
+        assert_eq!((it.register("s", &posted(own)), it.batches), (json!(7), 0), "{own}");
+        assert_eq!(it.with("POST /subjects/s", &posted("2.50")), "error 40403");
+
+        // A spelling that has an id of its own keeps that id.
+        it.store("s", 2, 8, &text(own), json!({"schemaType": "JSON", "ts": 1}));
+        for target in ["POST /subjects/s", "POST /subjects/s?normalize=true"] {
+            let ids = [of_karapace, own]
+                .map(|number| it.with(target, &posted(&format!(" {number}")))["id"].clone());
+            assert_eq!(ids, [7, 8], "{own}");
+        }
     }
 }
 
