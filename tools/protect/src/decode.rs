@@ -37,8 +37,6 @@ pub enum NotDecoded {
 pub struct Shown {
     /// Valid JSON.
     pub json: String,
-    /// The same with the name of each record that fits another record of its union too, if there is such a record.
-    pub with_record_names: Option<String>,
     /// The records or the message that it has, if its schema offers several. The JSON does not name them.
     pub types: Vec<String>,
     /// What the JSON lacks, or shows in another form.
@@ -47,15 +45,6 @@ pub struct Shown {
 
 /// The key or the value of a record as valid JSON. Its schema tells whether it is Avro, Protobuf or JSON.
 pub fn decode(record: &Record, part: Part, schemas: &Schemas) -> Result<Shown, NotDecoded> {
-    decode_naming(record, part, schemas, false)
-}
-
-fn decode_naming(
-    record: &Record,
-    part: Part,
-    schemas: &Schemas,
-    names_records: bool,
-) -> Result<Shown, NotDecoded> {
     let bytes = part.of(record).ok_or(NotDecoded::NotFramed)?;
     let id = match part.schema_id(record) {
         // The ids of a registry are positive. A small number of 8 bytes begins like the id 0.
@@ -65,7 +54,6 @@ fn decode_naming(
     let id = id.ok_or(NotDecoded::NotFramed)?;
     let encoded = |format| Encoded::of(record, part, format).map(|it| it.expect("it is not null"));
     let mut out = JsonText::for_value(bytes);
-    out.names_records = names_records;
     let written = match schemas.find(id) {
         Ok(Schema::Avro(schema)) => {
             encoded(Format::Avro).and_then(|it| avro::decode(it.payload, schema, &mut out))
@@ -80,10 +68,6 @@ fn decode_naming(
         Err(cause) => Err(cause),
     };
     match written {
-        Ok(()) if out.lacks_name => {
-            let named = decode_naming(record, part, schemas, true);
-            Ok(Shown { with_record_names: named.ok().map(|it| it.json), ..out.finish() })
-        }
         Ok(()) => Ok(out.finish()),
         Err(cause) => Err(NotDecoded::Invalid { id, field: out.field.map(str::to_owned), cause }),
     }

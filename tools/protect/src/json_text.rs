@@ -26,25 +26,13 @@ pub(crate) struct JsonText<'a> {
     pub field: Option<&'a str>,
     /// See [`Shown::types`].
     pub types: BTreeSet<&'a str>,
-    /// Whether a record is named if the JSON fits another record of its union too.
-    pub names_records: bool,
-    /// Whether such a record was not named.
-    pub lacks_name: bool,
     warning: Option<String>,
 }
 
 impl<'a> JsonText<'a> {
     pub(crate) fn for_value(value: &[u8]) -> Self {
         let bytes_max = (BYTES_ALWAYS + GROWTH_MAX * value.len()).min(OUTPUT_BYTES_MAX);
-        Self {
-            bytes: Vec::new(),
-            bytes_max,
-            field: None,
-            types: BTreeSet::new(),
-            names_records: false,
-            lacks_name: false,
-            warning: None,
-        }
+        Self { bytes: Vec::new(), bytes_max, field: None, types: BTreeSet::new(), warning: None }
     }
 
     /// Whether another value may be written at this depth.
@@ -127,7 +115,6 @@ impl<'a> JsonText<'a> {
         let json = String::from_utf8(self.bytes).expect("only text was written");
         Shown {
             json: if json == "null" { NULL_VALUE.to_owned() } else { json },
-            with_record_names: None,
             types: self.types.into_iter().map(str::to_owned).collect(),
             warning: self.warning,
         }

@@ -1,6 +1,6 @@
 //! An Avro value as JSON. A union is written as its value. The branch is named only if `--encode` would choose another.
 
-use flowstone_formats::avro::{Schema, Type, TypeId, Unnamed};
+use flowstone_formats::avro::{Schema, Type, TypeId};
 
 use super::input::Input;
 use super::logical::{text_of_bytes, text_of_integer};
@@ -73,12 +73,8 @@ impl Decoder<'_, '_> {
                 }
                 let start = self.out.len();
                 self.value(branch, depth + 1)?;
-                match schema.unnamed(id, index, self.out.since(start)) {
-                    Unnamed::Clear => {}
-                    Unnamed::TwoRecords if !self.out.names_records => self.out.lacks_name = true,
-                    Unnamed::TwoRecords | Unnamed::Mistaken => {
-                        self.out.name_branch(start, schema[branch].full_name());
-                    }
+                if schema.needs_name(id, index, self.out.since(start)) {
+                    self.out.name_branch(start, schema[branch].full_name());
                 }
             }
             Type::Array(of) => {

@@ -101,6 +101,7 @@ fn a_branch_is_named_only_if_another_would_be_encoded() {
             b"\x02\x02\x0a@null\0\0",
             r#"{"@map":{"@null":null}}"#,
         ),
+        (r#"["null",{"type":"map","values":"int"}]"#, b"\x02\x02\x08@map\x02\0", r#"{"@map":1}"#),
         (
             r#"{"type":"array","items":["null","int","long"]}"#,
             b"\x06\0\x02\x02\x04\x02\0",
@@ -112,4 +113,15 @@ fn a_branch_is_named_only_if_another_would_be_encoded() {
         let schema = Schema::compile(Format::Avro, text, &[]).unwrap();
         assert_eq!(schema.encode(json, None).as_deref(), Ok(*bytes), "{json}");
     }
+}
+
+#[test]
+fn one_of_two_like_records_has_its_name_beside_the_json() {
+    let record = |name| {
+        format!(r#"{{"type":"record","name":"{name}","fields":[{{"name":"id","type":"int"}}]}}"#)
+    };
+    let text = format!("[{},{}]", record("Opened"), record("Closed"));
+    assert_eq!(decoded(&[&text], b"\x02\x02"), r#"{"id":1}"#);
+    let schema = Schema::compile(Format::Avro, &text, &[]).unwrap();
+    assert_eq!(schema.encode(r#"{"id":1}"#, Some("Closed")).unwrap(), b"\x02\x02");
 }

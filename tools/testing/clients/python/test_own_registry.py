@@ -139,7 +139,8 @@ def test_keys_are_encoded_and_a_line_that_does_not_fit_is_named(served, name):
 
 @pytest.mark.parametrize("form", ["", "-f json"])
 def test_decoded_values_keep_their_branches_and_nulls(served, name, form):
-    events = [json.loads(record(it, id="int")) for it in ("Opened", "Closed")]
+    # Only `-f json` has a place for the name of one of two like records.
+    events = [json.loads(record("Opened", id="int")), json.loads(record("Closed", id="int") if form else record("Closed", at="int"))]
     id_ = served.flowstone(f"schemas register {name}-value -", json.dumps(["null", "float", "double", "string", "bytes", *events]))["id"]
     values = [b"\0", b"\4" + struct.pack("<d", 0.1), b"\6\x08/w==", b"\x08\2\xff", b"\x0a\2", b"\x0c\2"]
     written = [b"\0" + id_.to_bytes(4) + it for it in values] + [None]
@@ -147,6 +148,15 @@ def test_decoded_values_keep_their_branches_and_nulls(served, name, form):
     lines = served.flowstone.run(f"consume {name} --from beginning -e --decode {form}").stdout
     served.flowstone(f"produce {name} --encode {form}", lines)
     assert served.read(name, 2 * len(written)) == 2 * written
+
+
+def test_one_of_two_like_records_is_printed_bare_and_never_guessed(served, name):
+    events = [json.loads(record(it, id="int")) for it in ("Opened", "Closed")]
+    id_ = served.flowstone(f"schemas register {name}-value -", json.dumps(events))["id"]
+    served.write(name, [b"\0" + id_.to_bytes(4) + b"\2\2"])
+    line = served.flowstone.run(f"consume {name} --from beginning -e --decode").stdout
+    assert line == '{"id":1}\n'
+    assert "fits both Opened and Closed" in served.flowstone.fails(f"produce {name} --encode", 2, line)
 
 
 def test_avros_json_encoding_needs_its_option(served, name):

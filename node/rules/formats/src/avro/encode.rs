@@ -4,7 +4,7 @@
 //! The form of `--decode` has bytes in base64, and names a union's branch only where needed, as `{"@long": 1}`. Otherwise the
 //! branch that fits best is chosen. It also takes Avro's way to name a branch, `{"long": 1}`.
 //!
-//! Invariant: a value with such a name is refused if Avro's JSON encoding gives it another meaning.
+//! Invariant: a value with such a name, or with a leading zero in a decimal, is refused if Avro's JSON encoding gives it another meaning.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -26,17 +26,6 @@ const ENCODED_BYTES_MAX: usize = 64 << 20;
 const CALLS_MAX: usize = 2 * DEPTH_MAX + 2;
 /// The most branches that a message lists.
 const BRANCHES_MAX: usize = 10;
-
-/// What the encoder makes of the JSON of a union's value, if the JSON does not name its branch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Unnamed {
-    /// It needs no name.
-    Clear,
-    /// The encoder would choose another branch, or none.
-    Mistaken,
-    /// It fits two records, of which the caller may name one beside the JSON.
-    TwoRecords,
-}
 
 impl Schema {
     pub(crate) fn encode(&self, json: &str, name: Option<&str>) -> Result<Vec<u8>, NotEncoded> {
@@ -71,7 +60,7 @@ impl Schema {
         let steps = STEPS_ALWAYS + STEPS_PER_BYTE_MAX * json.len();
         let mut encoder = Encoder { name, dialect, ..Encoder::new(self, steps, &mut bytes) };
         encoder.value(self.root, &value, 0).map_err(|refusal| refusal.explain(self))?;
-        if encoder.doubts.has_avro_name && encoder.doubts.has_bytes {
+        if encoder.looks_specified && self.has_other_meaning(&value, steps, &bytes) {
             return Err(Refusal::from(Cause::AmbiguousBytes).explain(self));
         }
         if self.is_bare_bytes() {
@@ -84,9 +73,20 @@ impl Schema {
         Ok(bytes)
     }
 
-    /// Whether `json`, which `--decode` prints for the branch with this index, is encoded as that branch again.
-    pub fn unnamed(&self, union: TypeId, index: usize, json: &[u8]) -> Unnamed {
-        let Type::Union(branches) = &self[union].kind else { return Unnamed::Clear };
+    /// Whether the JSON is a valid value in Avro's JSON encoding too, and another one than `encoded`.
+    fn has_other_meaning(&self, json: &Json, steps: usize, encoded: &[u8]) -> bool {
+        let mut other = Vec::new();
+        let mut encoder =
+            Encoder { dialect: Dialect::Specified, ..Encoder::new(self, steps, &mut other) };
+        let is_valid = encoder.value(self.root, json, 0).is_ok() && !encoder.has_invalid_decimal;
+        is_valid && other != encoded
+    }
+
+    /// Whether `json`, which `--decode` prints for the branch with this index, may be read as another branch.
+    ///
+    /// JSON that fits two records needs no name: the encoder chooses neither, unless the caller names one beside the JSON.
+    pub fn needs_name(&self, union: TypeId, index: usize, json: &[u8]) -> bool {
+        let Type::Union(branches) = &self[union].kind else { return false };
         let is_null = |id: TypeId| matches!(self[id].kind, Type::Null);
         let first_name =
             json.strip_prefix(b"{\"").and_then(|it| it.split(|byte| *byte == b'"').next());
@@ -95,22 +95,22 @@ impl Schema {
         });
         let has_rival = branches.iter().filter(|id| !is_null(**id)).count() > 1;
         if is_null(branches[index]) || !(has_rival || looks_named) {
-            return Unnamed::Clear;
+            return false;
         }
         let Some(value) = str::from_utf8(json).ok().and_then(|it| Json::parse(it).ok()) else {
-            return Unnamed::Clear;
+            return false;
         };
         let mut bytes = Vec::new();
         let steps = STEPS_ALWAYS + STEPS_PER_BYTE_MAX * json.len();
         let encoded = Encoder::new(self, steps, &mut bytes).value(union, &value, 0);
         let is_record = |id: TypeId| self[id].record_name().is_some();
+        let reads_name = self.named_branch(branches, &value, "@").is_some_and(|(at, inner)| {
+            Encoder::new(self, steps, &mut Vec::new()).value(branches[at], inner, 0).is_ok()
+        });
         match encoded.map_err(|it| it.cause) {
-            Ok(_) if self.named_branch(branches, &value, "@").is_some() => Unnamed::Mistaken,
-            Ok(_) if signed(&mut &bytes[..]) == Some(index as i64) => Unnamed::Clear,
-            Err(Cause::Ambiguous(first, second)) if is_record(first) && is_record(second) => {
-                Unnamed::TwoRecords
-            }
-            Ok(_) | Err(_) => Unnamed::Mistaken,
+            Ok(_) => reads_name || signed(&mut &bytes[..]) != Some(index as i64),
+            Err(Cause::Ambiguous(first, second)) => !(is_record(first) && is_record(second)),
+            Err(_) => true,
         }
     }
 
@@ -224,8 +224,8 @@ impl<'a> Refusal<'a> {
                 )
             }
             Cause::AmbiguousBytes => {
-                "the value names a branch as in Avro's JSON encoding, which writes bytes and decimals differently. \
-                 For base64 and decimal digits, name each branch as {\"@NAME\": ...}".to_owned()
+                "the value has another meaning in Avro's JSON encoding, which writes bytes and decimals differently. \
+                 For base64 and decimal digits, name each branch as {\"@NAME\": ...}, and write no leading zeros".to_owned()
             }
             Cause::Unnamed(id) => {
                 let Type::Union(branches) = &schema[id].kind else { unreachable!("only a union has branches") };
@@ -284,20 +284,13 @@ enum Dialect {
     Default,
 }
 
-/// What the encoded part of a value has. With both, the value may be in Avro's JSON encoding, and mean other bytes.
-#[derive(Clone, Copy, Default)]
-struct Doubts {
-    has_avro_name: bool,
-    has_bytes: bool,
-}
-
 /// A branch of a union that the value fits.
 struct Choice {
     /// The lowest is best: whether the branch is not the preferred record, and its fit.
     rank: (bool, Fit),
     branch: TypeId,
     bytes: Vec<u8>,
-    doubts: Doubts,
+    looks_specified: bool,
 }
 
 struct Encoder<'a, 'o> {
@@ -305,7 +298,10 @@ struct Encoder<'a, 'o> {
     /// The record that a union prefers.
     name: Option<&'a str>,
     dialect: Dialect,
-    doubts: Doubts,
+    /// Whether the encoded part has a sign of Avro's JSON encoding.
+    looks_specified: bool,
+    /// Whether bytes in that encoding are no valid decimal of their type.
+    has_invalid_decimal: bool,
     steps: usize,
     out: &'o mut Vec<u8>,
 }
@@ -313,12 +309,13 @@ struct Encoder<'a, 'o> {
 type Encoded<'a> = Result<Fit, Refusal<'a>>;
 
 impl<'a, 'o> Encoder<'a, 'o> {
-    fn new(schema: &'a Schema, steps: usize, out: &'o mut Vec<u8>) -> Self {
+    const fn new(schema: &'a Schema, steps: usize, out: &'o mut Vec<u8>) -> Self {
         Self {
             schema,
             name: None,
             dialect: Dialect::Decoded,
-            doubts: Doubts::default(),
+            looks_specified: false,
+            has_invalid_decimal: false,
             steps,
             out,
         }
@@ -443,8 +440,19 @@ impl<'a, 'o> Encoder<'a, 'o> {
         let Some((index, inner)) = named else {
             return self.best_branch(id, branches, json, calls);
         };
+        let start = self.out.len();
+        let looked_specified = self.looks_specified;
         put_signed(self.out, index as i64);
-        self.value(branches[index], inner, calls)
+        match self.value(branches[index], inner, calls) {
+            // The member may be the key of a map.
+            Err(refusal) if self.dialect == Dialect::Decoded && !refusal.is_final() => {
+                self.out.truncate(start);
+                self.looks_specified = looked_specified;
+                let unnamed = self.best_branch(id, branches, json, calls);
+                unnamed.map_err(|it| if it.is_final() { it } else { refusal })
+            }
+            encoded => encoded,
+        }
     }
 
     fn best_branch(
@@ -456,7 +464,7 @@ impl<'a, 'o> Encoder<'a, 'o> {
     ) -> Encoded<'a> {
         let schema = self.schema;
         let start = self.out.len();
-        let doubts = self.doubts;
+        let looked_specified = self.looks_specified;
         let is_preferred = |id: TypeId, name: Option<&str>| {
             schema[id].record_name().is_some() && name.is_some_and(|it| is_called(&schema[id], it))
         };
@@ -480,7 +488,7 @@ impl<'a, 'o> Encoder<'a, 'o> {
             let inner = inner.map(|(_, inner)| (inner, true));
             for (json, is_named) in inner.into_iter().chain([(json, false)]) {
                 self.out.truncate(start);
-                self.doubts = Doubts { has_avro_name: doubts.has_avro_name || is_named, ..doubts };
+                self.looks_specified = looked_specified || is_named;
                 put_signed(self.out, index as i64);
                 let rank = match self.value(branch, json, calls) {
                     Ok(fit) if self.is_default() => return Ok(fit),
@@ -506,7 +514,12 @@ impl<'a, 'o> Encoder<'a, 'o> {
                     }
                     _ => {
                         let bytes = self.out.split_off(start);
-                        best = Some(Choice { rank, branch, bytes, doubts: self.doubts });
+                        best = Some(Choice {
+                            rank,
+                            branch,
+                            bytes,
+                            looks_specified: self.looks_specified,
+                        });
                         rival = None;
                     }
                 }
@@ -521,7 +534,7 @@ impl<'a, 'o> Encoder<'a, 'o> {
         }
         self.out.truncate(start);
         self.out.extend(best.bytes);
-        self.doubts = best.doubts;
+        self.looks_specified = best.looks_specified;
         Ok(best.rank.1)
     }
 
@@ -560,12 +573,12 @@ impl<'a, 'o> Encoder<'a, 'o> {
             }
             (Type::Bytes, _) => {
                 let bytes;
-                (bytes, fit) = self.bytes(logical, json, None)?;
+                (bytes, fit) = self.bytes(node, json, None)?;
                 put_bytes(self.out, &bytes);
             }
             (Type::Fixed(size), _) => {
                 let bytes;
-                (bytes, fit) = self.bytes(logical, json, Some(*size))?;
+                (bytes, fit) = self.bytes(node, json, Some(*size))?;
                 self.out.extend((bytes.len() == *size).then_some(bytes)?);
             }
             _ => return None,
@@ -603,12 +616,8 @@ impl<'a, 'o> Encoder<'a, 'o> {
         Some((number, if is_kept { Fit::Exact } else { Fit::Rounded }))
     }
 
-    fn bytes(
-        &mut self,
-        logical: Option<Logical>,
-        json: &Json,
-        size: Option<usize>,
-    ) -> Option<(Vec<u8>, Fit)> {
+    fn bytes(&mut self, node: &Node, json: &Json, size: Option<usize>) -> Option<(Vec<u8>, Fit)> {
+        let logical = node.logical.filter(|_| self.dialect == Dialect::Decoded);
         let is_number = logical.is_some_and(Logical::is_number);
         let text = match json {
             Json::Number(text) if is_number => {
@@ -616,24 +625,21 @@ impl<'a, 'o> Encoder<'a, 'o> {
             }
             _ => json.as_str()?,
         };
-        let characters: Option<Vec<u8>> = text.chars().map(|it| u8::try_from(it).ok()).collect();
         if self.dialect != Dialect::Decoded {
-            return Some((characters?, Fit::Exact));
+            let bytes = text.chars().map(|it| u8::try_from(it).ok()).collect::<Option<Vec<_>>>()?;
+            self.has_invalid_decimal |= self.dialect == Dialect::Specified
+                && node.logical.is_some_and(|it| !it.allows(&bytes));
+            return Some((bytes, Fit::Exact));
         }
-        let is_avro_too =
-            characters.is_some_and(|it| size.map_or(!it.is_empty(), |size| size == it.len()));
-        self.doubts.has_bytes |= is_avro_too;
-        // No number is written as "09". In Avro's JSON encoding, that is 12345.
+        // Few write the number 9 as "09". In Avro's JSON encoding, that is 12345.
         let is_padded = text.len() > 1 && text.starts_with('0') && !text.contains(['.', 'E', 'e']);
-        let bytes = logical
-            .filter(|_| !(is_number && is_padded))
-            .and_then(|it| it.bytes_of(text, size))
-            .or_else(|| {
-                // Only a very long decimal is shown in base64. A number that does not fit may be valid base64 too.
-                let is_digits = text.chars().all(|it| matches!(it, '0'..='9' | 'e' | 'E' | '+'));
-                let bytes = STANDARD.decode(text).ok();
-                bytes.filter(|it| !is_number || it.len() > DECIMAL_BYTES_MAX && !is_digits)
-            });
+        self.looks_specified |= is_number && is_padded;
+        let bytes = logical.and_then(|it| it.bytes_of(text, size)).or_else(|| {
+            // Only a very long decimal is shown in base64. A number that does not fit may be valid base64 too.
+            let is_digits = text.chars().all(|it| matches!(it, '0'..='9' | 'e' | 'E' | '+'));
+            let bytes = STANDARD.decode(text).ok();
+            bytes.filter(|it| !is_number || it.len() > DECIMAL_BYTES_MAX && !is_digits)
+        });
         Some((bytes?, Fit::Exact))
     }
 }

@@ -4,7 +4,7 @@ use jiff::civil::{Date, DateTime, Time};
 
 use super::put_bytes;
 use crate::json_tree::Json;
-use crate::varint::put_signed;
+use crate::varint::{put_signed, signed};
 
 /// The conversion of a decimal takes quadratic time. A longer decimal is shown in base64.
 pub const DECIMAL_BYTES_MAX: usize = 512;
@@ -62,6 +62,25 @@ impl Logical {
                 }
             }
         })
+    }
+
+    /// Whether these bytes can be a value of the type. A decimal must be within its precision.
+    pub(super) fn allows(self, mut bytes: &[u8]) -> bool {
+        match self {
+            Self::Decimal { precision: Some(digits), .. } => {
+                let Some(limit) = 10_u128.checked_pow(digits) else { return true };
+                let sign = -i128::from(bytes.first().is_some_and(|byte| *byte >= 0x80));
+                let append =
+                    |number: i128, byte: &u8| Some(number.checked_mul(256)? + i128::from(*byte));
+                bytes.iter().try_fold(sign, append).is_some_and(|it| it.unsigned_abs() < limit)
+            }
+            // The length of the digits, the digits, and the scale.
+            Self::BigDecimal => {
+                let length = signed(&mut bytes).and_then(|it| usize::try_from(it).ok());
+                length.is_some_and(|it| it < bytes.len())
+            }
+            _ => true,
+        }
     }
 
     /// The `int` or `long` of a date or a time.

@@ -12,6 +12,6 @@ mod parse;
 mod print;
 mod validate;
 
-pub use encode::{Unnamed, put_bytes};
+pub use encode::put_bytes;
 pub use logical::{DECIMAL_BYTES_MAX, Logical};
 pub use model::{ByName, Field, Node, Schema, Type, TypeId};

@@ -167,12 +167,13 @@ fn one_of_two_records_is_never_guessed() {
 
 #[test]
 fn avros_json_encoding_is_read_as_specified_or_refused() {
-    let money = format!("['null',{MONEY}]");
+    let wide = MONEY.replace("'precision':4", "'precision':5");
+    let money = format!("['null',{wide}]");
     let beside = record("S", "{'name':'a','type':'bytes'},{'name':'b','type':['null','int']}");
     let cases: &[(&str, &str, &[u8])] = &[
         (&money, "{'bytes':'09'}", b"\x02\x0409"),
         (&money, "{'bytes':'12'}", b"\x02\x0412"),
-        (MONEY, "'09'", b"\x0409"),
+        (&wide, "'09'", b"\x0409"),
         ("['null','bytes']", "{'bytes':'test'}", b"\x02\x08test"),
         ("['null','bytes']", "{'bytes':'\\u00ff'}", b"\x02\x02\xff"),
         (&beside, "{'a':'test','b':{'int':1}}", b"\x08test\x02\x02"),
@@ -183,5 +184,28 @@ fn avros_json_encoding_is_read_as_specified_or_refused() {
         let flowstone_formats::Schema::Avro(schema) = schema(&with_field(of)) else { panic!() };
         let specified = schema.encode_avro_json(&json(&format!("{{'f':{value}}}")));
         assert_eq!(specified.as_deref(), Ok(*bytes), "{of} {value}");
+    }
+}
+
+#[test]
+fn a_value_with_one_meaning_needs_no_option() {
+    let beside = |of: &str| {
+        record("S", &format!("{{'name':'a','type':['int','long']}},{{'name':'b','type':{of}}}"))
+    };
+    let cases: &[(&str, &str, &[u8])] = &[
+        // As characters, these decimals exceed the precision, or are malformed.
+        (&beside(MONEY), "{'a':{'long':1},'b':'12.50'}", b"\x02\x02\x04\x04\xe2"),
+        (MONEY, "'01'", b"\x02\x64"),
+        (
+            &beside(&logical("bytes", "big-decimal")),
+            "{'a':{'int':1},'b':'2'}",
+            b"\0\x02\x06\x02\x02\0",
+        ),
+        // Avro's JSON encoding would name the second branch too.
+        (&beside("['null','bytes']"), "{'a':{'long':1},'b':'/w=='}", b"\x02\x02\x02\x02\xff"),
+        ("['null',{'type':'map','values':'int'}]", "{'@map':1}", b"\x02\x02\x08@map\x02\0"),
+    ];
+    for (of, value, bytes) in cases {
+        assert_eq!(encode(of, value).as_deref(), Ok(*bytes), "{of} {value}");
     }
 }

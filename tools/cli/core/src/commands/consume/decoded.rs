@@ -51,7 +51,7 @@ impl<'a> Decoding<'a> {
         if self.commits && self.decoder.has_registry_failed {
             return None;
         }
-        let json = |shown: Option<Shown>| shown.map(|it| it.with_record_names.unwrap_or(it.json));
+        let json = |shown: Option<Shown>| shown.map(|it| it.json);
         Some(match format {
             Format::Full => in_words(partition, record, [key, value].map(json)),
             Format::Value => {
@@ -69,11 +69,9 @@ impl<'a> Decoding<'a> {
                 // A `Value` would sort the fields of a decoded record, and round its numbers.
                 let mut decoded = Vec::new();
                 for (name, shown) in [("key", key), ("value", value)] {
-                    let Some(Shown { json, with_record_names, types, .. }) = shown else {
+                    let Some(Shown { json, types, .. }) = shown else {
                         continue;
                     };
-                    // One type beside the JSON names the record. A list does not tell which record is where.
-                    let json = with_record_names.filter(|_| types.len() > 1).unwrap_or(json);
                     if !types.is_empty() {
                         fields.insert(format!("{name}_type"), types.join(", ").into());
                     }
@@ -107,8 +105,7 @@ impl<'a> Decoding<'a> {
                     self.warnings += 1;
                     tell("differs from its JSON", warning);
                 }
-                let with_record_names = shown.with_record_names.as_deref().map(readable);
-                Some(Shown { json: readable(&shown.json), with_record_names, ..shown })
+                Some(Shown { json: readable(&shown.json), ..shown })
             }
             Decoded::Failed(why) => {
                 if self.decoder.failures <= WARNINGS_MAX {
