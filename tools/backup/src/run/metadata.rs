@@ -16,7 +16,7 @@ impl<N: Network> Session<'_, N> {
     /// Reads the cluster's metadata. It reads configs, ACLs and groups too if `all` is set, or if they have a problem.
     pub(super) async fn survey(&mut self, all: bool) -> Result<(), CommandError> {
         let Some(unlisted) = self.metadata().await else { return Ok(()) };
-        if !Box::pin(self.check_lineage(&unlisted)).await? {
+        if !Box::pin(self.check_lineage()).await? {
             return Ok(());
         }
         let options = self.options;
@@ -78,9 +78,9 @@ impl<N: Network> Session<'_, N> {
 
     /// Refuses a cluster that has the backup's id, but has lost its metadata. It would erase the backup's ACLs.
     /// Returns false while a cluster that may have lost it does not answer.
-    async fn check_lineage(&mut self, unlisted: &survey::Codes) -> Result<bool, CommandError> {
+    async fn check_lineage(&mut self) -> Result<bool, CommandError> {
         let id = self.writer.manifest().cluster_id.clone();
-        let is_doubtful = survey::lacks_proof(&self.cluster, unlisted, &self.writer);
+        let is_doubtful = survey::lacks_proof(&self.cluster, &self.writer);
         let is_due =
             is_doubtful || self.lineage_at.is_none_or(|at| self.elapsed(at) >= LINEAGE_EVERY);
         if !is_due || !["", survey::cluster_id(&self.cluster)].contains(&&*id) {
@@ -93,6 +93,9 @@ impl<N: Network> Session<'_, N> {
             Ok(now) if is_doubtful && now.has_lost(&before) => {
                 let found = "a cluster with that id which has lost all its topics, or has got them back from tiered storage".to_owned();
                 return Err(crate::Error::OtherCluster { backup: id, found }.into());
+            }
+            Ok(now) if is_doubtful => {
+                self.writer.manifest.lineage = with_hidden_facts(now, before).0;
             }
             Ok(now) => self.writer.manifest.lineage = now.0,
             Err(error) if is_doubtful && !before.0.is_empty() => {
@@ -155,4 +158,13 @@ impl<N: Network> Session<'_, N> {
         }
         self.problems.note_request(Subject::Metadata, read, self.is_timeout(began))
     }
+}
+
+/// The facts of `now`, and each kind of fact that only `before` has. A rebuilt cluster hides its facts until the user has its
+/// ACLs again. Only the former facts then show the loss. The first word of a fact is its kind.
+fn with_hidden_facts(mut now: Lineage, before: Lineage) -> Lineage {
+    let kind = |fact: &String| fact.split(' ').next().map(str::to_owned);
+    let shown: BTreeSet<_> = now.0.iter().map(kind).collect();
+    now.0.extend(before.0.into_iter().filter(|it| !shown.contains(&kind(it))));
+    now
 }

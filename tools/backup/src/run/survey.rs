@@ -91,9 +91,9 @@ pub fn cluster_id(cluster: &Cluster<impl Network>) -> &str {
     cluster.id.as_deref().unwrap_or("unknown")
 }
 
-/// Whether no present topic of the backup proves that the cluster still has its metadata. A topic that the last [`metadata`] hides
-/// counts as a proof.
-pub fn lacks_proof(cluster: &Cluster<impl Network>, unlisted: &Codes, writer: &Writer) -> bool {
+/// Whether no present topic of the backup proves that the cluster still has its metadata. Only a topic that the last
+/// [`metadata`] lists is a proof: a rebuilt cluster without ACLs hides all names.
+pub fn lacks_proof(cluster: &Cluster<impl Network>, writer: &Writer) -> bool {
     let before = Lineage(writer.manifest().lineage.clone());
     let is_gone = |topic: &Topic| match cluster.topics().get(&topic.name) {
         Some(listed) => {
@@ -101,7 +101,7 @@ pub fn lacks_proof(cluster: &Cluster<impl Network>, unlisted: &Codes, writer: &W
             flowstone_wire::hyphenated(listed.id) != topic.id
                 || !cluster.is_proof_of(&before, may_be_tiered)
         }
-        None => unlisted.get(&topic.name) == Some(&DELETED),
+        None => true,
     };
     writer.manifest().topics.values().filter(|it| it.ended.is_none()).all(is_gone)
 }

@@ -57,12 +57,15 @@ class Cluster:
         values: list[str] = transactions.read(self.host.bootstrap, topic)
         return values
 
-    def read_as(self, user: str, topic: str) -> subprocess.CompletedProcess[str]:
+    def run_as(self, user: str, line: str) -> subprocess.CompletedProcess[str]:
         jaas = f'{SCRAM} username="{user}" password="of-{user}";'
         keys = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "SCRAM-SHA-512", "sasl.jaas.config": jaas}
         login = logins.write(self.host.folder / f"{user}.properties", keys)
-        done: subprocess.CompletedProcess[str] = Command(self.users, "--command-config", str(login)).run(f"consume {topic} --from beginning --exit")
+        done: subprocess.CompletedProcess[str] = Command(self.users, "--command-config", str(login)).run(line)
         return done
+
+    def read_as(self, user: str, topic: str) -> subprocess.CompletedProcess[str]:
+        return self.run_as(user, f"consume {topic} --from beginning --exit")
 
     def acls(self, option: str = "") -> list[tuple[str, str]]:
         return sorted((row["principal"], row["permission"].lower()) for row in self.cli(f"acls list {option}") if "ANONYMOUS" not in row["principal"])
@@ -187,6 +190,30 @@ def test_the_procedure_brings_everything_back(plant: Plant, has_second_site: boo
         assert plant.read_as("clerk", topic).stdout.splitlines() == [*values, "new"]
     for topic in ("history", "orders"):
         assert "TOPIC_AUTHORIZATION_FAILED" in plant.read_as("intern", topic).stderr
+
+
+@pytest.mark.parametrize("sees_cluster", [False, True])
+def test_the_backup_outlasts_a_new_cluster_that_hides_its_topics(plant: Plant, sees_cluster: bool) -> None:
+    host, run = plant.host, f"backup run {plant.backup} --once"
+    rights = ["--operation Describe --cluster", "--operation Read,DescribeConfigs --topic *", "--operation Describe --group *"]
+    plant.cli("users set backup", "of-backup")
+    for right in rights:
+        plant.cli(f"acls add --principal User:backup {right}")
+    produce(host, "orders", LATER)
+    acls = plant.acls()
+    assert plant.run_as("backup", run).returncode == 0
+    host.lose_disk()
+    host.properties.write_text(host.properties.read_text() + "\nallow.everyone.if.no.acl.found=false\n")
+    plant.start()
+    plant.cli("users set backup", "of-backup")
+    if sees_cluster:
+        plant.cli(f"acls add --principal User:backup {rights[0]}")
+    assert plant.run_as("backup", run).returncode != 0
+    plant.cli(f"backup restore {plant.backup} --all-acls --yes")
+    assert plant.acls() == acls
+    assert "Use another location" in plant.run_as("backup", run).stderr
+    plant.cli(f"backup restore {plant.backup} --all --skip-existing --yes")
+    assert plant.read("orders") == LATER
 
 
 def test_the_backup_outlasts_a_tiered_restore_and_gives_the_topic_its_groups(plant: Plant) -> None:
