@@ -8,7 +8,7 @@ use crate::lookup::Name;
 use crate::{Address, CallError, LoginError, Security};
 use flowstone_client::{Error, SaslError, Software};
 use flowstone_runtime::local::{Notify, oneshot};
-use flowstone_runtime::{Boxed, connect, deadline, now, spawn, version};
+use flowstone_runtime::{Boxed, connect, deadline, now, sleep, spawn, version};
 use flowstone_schema::Request;
 use flowstone_tls::credentials::Credentials;
 use flowstone_types::Instant;
@@ -29,6 +29,8 @@ const SESSION_TENTHS: u32 = 8;
 /// The kernel repeats a SYN after a second, and then doubles its pause. With another socket after this time, a SYN leaves each
 /// second. A follower that needs a new connection is then back in the ISR soon after a brief cut.
 const NEXT_SOCKET_AFTER: Duration = Duration::from_secs(2);
+/// How long an address may be silent before the next address of the name is tried too.
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 /// An attempt to connect ends after 10 s, Kafka's default of `socket.connection.setup.timeout.ms`.
 const SOCKETS_MAX: u32 = 5;
 /// The client software name in ApiVersions.
@@ -272,17 +274,14 @@ impl Inner {
         if !self.is_current(attempt) {
             return Err("given up during the lookup".to_owned());
         }
-        // Another address of the name may be silent. After a failure, the addresses take turns.
+        // Another address of the name may be silent, so the one that has worked is tried alone. A listener prefers IPv4.
         let worked = self.worked.take().filter(|worked| addresses.contains(worked));
-        let address = worked.unwrap_or(addresses[attempt as usize % addresses.len()]);
-        let moved = async {
-            self.name.lost(address).await;
-            Err(io::Error::other(MOVED))
-        };
-        let socket = or(connect_in_time(address, || self.is_current(attempt)), moved).await;
+        let mut addresses = worked.map_or(addresses, |worked| vec![worked]);
+        addresses.sort_by_key(SocketAddr::is_ipv6);
+        let connected = self.connect_to_any(&addresses, attempt).await;
         let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
-        self.is_refused.set(socket.as_ref().is_err_and(is_refused));
-        let socket = socket.map_err(|error| error.to_string())?;
+        self.is_refused.set(connected.as_ref().is_err_and(is_refused));
+        let (address, socket) = connected.map_err(|error| error.to_string())?;
         self.worked.set(Some(address));
         let stream = self.security.secure(socket, &self.to.host).await;
         let open = Open::new(stream.map_err(|error| error.to_string())?);
@@ -294,6 +293,38 @@ impl Inner {
             None => Instant::NEVER,
         };
         Ok(Opened { connection: Rc::new(open), address, until })
+    }
+
+    /// Connects to the address that accepts first. Each is tried once the one before has failed, or has been silent for a moment.
+    /// If all fail, the error is that of the first.
+    fn connect_to_any<'a>(
+        &'a self,
+        addresses: &'a [SocketAddr],
+        attempt: u64,
+    ) -> Boxed<'a, io::Result<(SocketAddr, flowstone_runtime::Connection)>> {
+        Box::pin(async move {
+            let (&address, others) = addresses.split_first().expect("a name has an address");
+            let moved = async {
+                self.name.lost(address).await;
+                Err(io::Error::other(MOVED))
+            };
+            let connecting = or(connect_in_time(address, || self.is_current(attempt)), moved);
+            let mut first = pin!(async { Ok((address, connecting.await?)) });
+            if others.is_empty() {
+                return first.await;
+            }
+            let mut rest = self.connect_to_any(others, attempt);
+            let rest_later = async {
+                sleep(NEXT_ADDRESS_AFTER).await;
+                (rest.as_mut().await, false)
+            };
+            let (result, is_first) = or(async { (first.as_mut().await, true) }, rest_later).await;
+            match result {
+                Ok(connected) => Ok(connected),
+                Err(error) if is_first => rest.await.map_err(|_| error),
+                Err(_) => first.await,
+            }
+        })
     }
 
     /// Logs in on a new connection. Returns when another one is needed. An error says why the login failed.

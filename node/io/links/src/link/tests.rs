@@ -378,13 +378,29 @@ fn a_new_link_takes_the_address_of_the_others_while_the_name_server_is_silent() 
 #[test]
 fn the_address_that_worked_is_tried_first() {
     Peers::play(async |peers| {
-        peers.name(&[0, 1]);
+        peers.name(&[1, 0]);
         peers.control.cut(peers.client, peers.servers[1]);
         let link = peers.link();
-        assert_eq!(server_of(&link).await, None);
+        assert_eq!(server_of(&link).await, Some(0));
+        peers.control.heal(peers.client, peers.servers[1]);
         for _ in 0..3 {
-            assert_eq!(server_of(&link).await, Some(0));
             link.close("a test");
+            assert_eq!(server_of(&link).await, Some(0));
+        }
+    });
+}
+
+#[test]
+fn the_first_call_reaches_the_only_address_that_is_served() {
+    Peers::play(async |peers| {
+        peers.control.cut(peers.client, peers.servers[1]);
+        let machines = [peers.servers[0], peers.servers[1], peers.client];
+        let [served, silent, refusing] = machines.map(|it| peers.control.address(it));
+        let mut addresses = [served, silent, refusing];
+        for _ in 0..addresses.len() {
+            peers.control.set_name(PEER, &addresses);
+            assert_eq!(server_of(&peers.link()).await, Some(0), "{addresses:?}");
+            addresses.rotate_left(1);
         }
     });
 }
