@@ -16,6 +16,7 @@
 //! - A restore changes no intact byte. So a crash leaves each sector as it was, or mended.
 //! - A crash during a copy leaves all old segments, or all new ones.
 //! - A repair gives up for a truncation, a move or a shutdown, also while it waits for another replica.
+//! - A shard mends the holes of one segment at a time, and makes one copy at a time. Neither waits for the other.
 
 mod copy;
 mod holes;
@@ -32,6 +33,7 @@ use std::time::Duration;
 use flowstone_log::Activity;
 use flowstone_log::compaction::Span;
 use flowstone_log::repair::Unfit;
+use flowstone_runtime::local::Permit;
 use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
 use flowstone_types::Offset;
 use thiserror::Error;
@@ -76,6 +78,7 @@ impl From<StorageError> for Unrepaired {
 impl Log {
     /// Tries to repair the segments for which [`crate::Watcher::repair_due`] was called.
     /// `bytes_max` limits the memory for damaged bytes. Larger damage is not overwritten in place.
+    /// Different logs may be repaired at once, but each by only one caller.
     pub async fn repair(&self, sources: &impl Sources, bytes_max: usize) {
         let log = &self.0;
         if log.state.borrow().has_active_damage() && !sources.brokers().is_empty() {
@@ -85,6 +88,7 @@ impl Log {
             spawn(async move { log.end_active_segment(wall_clock()).await });
         }
         for span in log.due_repairs() {
+            let mending = log.shard.mending.acquire().await;
             if sources.brokers().is_empty() || log.tasks.has(Activity::Move) {
                 return;
             }
@@ -94,7 +98,7 @@ impl Log {
                 continue;
             }
             let mut repair = Repair { log, span, sources, bytes_max, outcome: Outcome::default() };
-            match repair.run().await {
+            match repair.run(mending).await {
                 Ok(()) => repair.outcome.is_whole = true,
                 Err(Unrepaired::Stopped(Stop::Storage(error))) if error.is_failed_write() => {
                     return log.shard.fail_dir(log.dir(), &error);
@@ -122,7 +126,8 @@ struct Repair<'a, S> {
 
 impl<S: Sources> Repair<'_, S> {
     /// Restores as many holes as possible. Copies the records again if that leaves damage which other replicas can repair.
-    async fn run(&mut self) -> Result<(), Unrepaired> {
+    async fn run(&mut self, mending: Permit) -> Result<(), Unrepaired> {
+        self.check()?;
         let log = self.log;
         let base = self.span.segment.base;
         let mut inexact = match log.shard.file(log, base, false).await {
@@ -137,6 +142,7 @@ impl<S: Sources> Repair<'_, S> {
         }
         let Some(offset) = inexact else { return Ok(()) };
         self.note_unreadable(offset);
+        drop(mending);
         let copied = self.copy_again(offset).await;
         if matches!(copied, Err(Unrepaired::NoIntactReplica(_))) {
             log.state.borrow_mut().damaged.set_awaits_copy(base, false);

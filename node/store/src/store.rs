@@ -53,6 +53,10 @@ pub(crate) struct Shard {
     pub compacted: LogSet,
     /// Logs with known damage.
     pub damaged: LogSet,
+    /// The turn to search a segment for damage and overwrite it. It bounds the memory of repairs.
+    pub mending: local::Semaphore,
+    /// The turn to copy damaged segments again. Each copy counts on half of the free space.
+    pub copying_again: local::Semaphore,
     /// Damaged places that were repaired.
     pub repairs: Cell<u64>,
     /// Logs that wait for their turn to be opened. Sending lets one go first.
@@ -117,6 +121,8 @@ impl Store {
             visits: Cell::new(0),
             compacted: LogSet::default(),
             damaged: LogSet::default(),
+            mending: local::Semaphore::new(1),
+            copying_again: local::Semaphore::new(1),
             repairs: Cell::new(0),
             to_open: RefCell::default(),
             files: RefCell::new(Lru::new(config.open_files_max)),

@@ -2,7 +2,7 @@
 //!
 //! The request is a consumer's Fetch with the replica id -2, as Kafka's ReplicaVerificationTool
 //! sends it. With that id, followers answer too, only committed records are returned, and a leader
-//! does not count the request as a follower's progress. A shard repairs one log at a time.
+//! does not count the request as a follower's progress. Each damaged log has a task, and the store gives them their turns.
 
 use super::broker_address;
 use super::context::Context;
@@ -12,14 +12,17 @@ use flowstone_controller::LOST_DIRECTORY;
 use flowstone_links::Links;
 use flowstone_log::repair::Fetched;
 use flowstone_metadata::features;
+use flowstone_runtime::spawn;
 use flowstone_store::{Log, Sources};
 use flowstone_types::{NodeId, Offset, PartitionId, millis};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
 use flowstone_wire::messages::{BrokerId, FetchRequest};
 use flowstone_wire::tombstones::ExpiredBelow;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 /// The versions of Fetch that have both topic ids and the field `replica_id`.
 const VERSIONS: RangeInclusive<i16> = 13..=14;
@@ -37,24 +40,42 @@ const HOLE_BATCHES: usize = 4;
 /// Repairs the logs that ask for it, until the node stops.
 pub async fn run(context: Rc<Context>) {
     let Context { base, replicas, to_brokers, .. } = &*context;
+    let running = Rc::new(RefCell::new(BTreeSet::new()));
+    // The running repairs share their connections, which close after the last one.
+    let mut shared = Weak::new();
     while base.life.stage() < Stage::Stopping {
         let Some(id) = replicas.work.take_repair() else {
             replicas.work.repairs_wait.notified().await;
             continue;
         };
-        let Some(log) = replicas.find(id).map(|it| Log::clone(&it.log)) else { continue };
-        let Ok(settings) = base.view.settings(id.topic) else { continue };
-        let bytes_max = HOLE_BYTES_MAX.max(HOLE_BATCHES * settings.rules(true).max_message_bytes);
-        let links = Links::new(format!("broker-{}-repair", base.node.id), to_brokers);
-        log.repair(&OtherReplicas { context: &context, id, links }, bytes_max).await;
+        // A log asks again for as long as a repair is due.
+        if !running.borrow_mut().insert(id) {
+            continue;
+        }
+        let new = || Rc::new(Links::new(format!("broker-{}-repair", base.node.id), to_brokers));
+        let links = shared.upgrade().unwrap_or_else(new);
+        shared = Rc::downgrade(&links);
+        let context = Rc::clone(&context);
+        let running = Rc::clone(&running);
+        spawn(async move {
+            repair(&context, id, &links).await;
+            running.borrow_mut().remove(&id);
+        });
     }
+}
+
+async fn repair(context: &Context, id: PartitionId, links: &Links) {
+    let Some(log) = context.replicas.find(id).map(|it| Log::clone(&it.log)) else { return };
+    let Ok(settings) = context.base.view.settings(id.topic) else { return };
+    let bytes_max = HOLE_BYTES_MAX.max(HOLE_BATCHES * settings.rules(true).max_message_bytes);
+    log.repair(&OtherReplicas { context, id, links }, bytes_max).await;
 }
 
 /// The other in-sync replicas of a partition, and then those that have left the ISR for their disk. These may be damaged elsewhere.
 struct OtherReplicas<'a> {
     context: &'a Context,
     id: PartitionId,
-    links: Links,
+    links: &'a Links,
 }
 
 impl Sources for OtherReplicas<'_> {

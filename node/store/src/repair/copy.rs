@@ -57,6 +57,7 @@ impl<S: Sources> Repair<'_, S> {
         let log = Log(self.log.clone());
         self.find_intact_replica(offset.max(log.local_start())).await?;
         self.log.state.borrow_mut().damaged.set_awaits_copy(self.span.segment.base, true);
+        let _turn = self.unless_outdated(self.log.shard.copying_again.acquire()).await?;
         let brokers = self.sources.brokers().into_iter().map(Source::Broker);
         let mut order: Vec<Source> = [Source::Own].into_iter().chain(brokers).collect();
         let compacted_below = log.tombstone_state().expired_below.max(Some(log.compacted_below()));

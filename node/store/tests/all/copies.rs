@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use crate::common::*;
 use crate::repair::{BATCH_BYTES, FIRST, Node, Replica, first_segments, flip, spoil, start_on};
-use flowstone_batch::{BatchBuilder, ControlType, EndTxnMarker};
+use flowstone_batch::{BatchBuilder, ControlType, EndTxnMarker, batches};
 use flowstone_log::repair::Fetched;
 use flowstone_runtime::sim::{Rng, World};
 use flowstone_runtime::{fs, sleep, spawn, wall_clock};
-use flowstone_store::Sources;
+use flowstone_store::{LogConfig, Sources};
 use flowstone_types::{LeaderEpoch, NodeId, Offset, ProducerId};
 
 const COUNT: u64 = 35;
@@ -286,4 +286,43 @@ fn aborted_records_stay_aborted_if_the_operator_skips_their_marker() {
             assert!(node.can_read(15).await);
         });
     }
+}
+
+#[test]
+fn a_long_copy_delays_only_the_next_copy() {
+    live_in(1, |_, _| async {
+        let (node, copy) = Node::filled_with(COUNT, false).await;
+        let config = LogConfig::clone(&node.log.config());
+        for index in [1, 2] {
+            let (log, _) = open_at(&node.store, "topic", index, config.clone()).await;
+            for (.., batch) in batches(&copy.batches).flatten() {
+                let from_zero = [&0_i64.to_be_bytes(), &batch[8..]].concat();
+                append(&log, checked(from_zero.into()));
+            }
+        }
+        sleep(Duration::from_secs(1)).await;
+        let first_of = |index: i32| PathBuf::from(FIRST.replace("-0", &format!("-{index}")));
+        let damage = async {
+            fs::remove_file(&first_of(0)).await.unwrap();
+            fs::remove_file(&first_of(1)).await.unwrap();
+            spoil(&first_of(2), 500, 1, |byte| byte ^ 1).await;
+        };
+        let node = node.restart_after(damage).await;
+        let mut logs = vec![node.log.clone()];
+        for index in [1, 2] {
+            let (log, _) = open_at(&node.store, "topic", index, config.clone()).await;
+            log.set_high_watermark(log.log_end());
+            assert!(log.read(Offset(0), log.log_end(), 1, true).await.is_err());
+            logs.push(log);
+        }
+        for (log, seconds) in logs.iter().cloned().zip([10, 0, 0]) {
+            let other = Replica { delay: Duration::from_secs(seconds), ..copy.clone() };
+            spawn(async move { log.repair(&other, 1 << 20).await });
+            sleep(Duration::from_secs(seconds + 1)).await;
+        }
+        let states = || logs.iter().map(|it| (it.damage().len(), it.awaits_copy()));
+        assert_eq!(states().collect::<Vec<_>>(), [(1, true), (1, true), (0, false)]);
+        sleep(Duration::from_mins(2)).await;
+        assert_eq!(states().collect::<Vec<_>>(), [(0, false); 3]);
+    });
 }
