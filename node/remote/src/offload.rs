@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::{debug, warn};
 
-/// How often a follower checks whether its leader has ended tiered storage.
+/// How often a follower checks whether its leader has ended tiered storage, and a replica whether it can give up lost segments.
 const WAITING_PAUSE: Duration = Duration::from_millis(250);
 /// While a copy is missing, the pause between two attempts is half of the wait so far, within these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -58,6 +58,17 @@ struct Round<'a> {
 
 impl Offload {
     pub async fn round(
+        &mut self,
+        remote: &Rc<RemoteLog>,
+        is_check: bool,
+    ) -> Result<Instant, RemoteError> {
+        // A store that is down must not hold up local retention.
+        let lost = give_up_lost(remote).await;
+        let next = self.retain(remote, is_check).await?;
+        Ok(next.min(lost?))
+    }
+
+    async fn retain(
         &mut self,
         remote: &Rc<RemoteLog>,
         is_check: bool,
@@ -298,6 +309,31 @@ async fn check_copies(
         Some(copy.ok()??.end).filter(|_| *at < end)
     };
     Ok(std::iter::successors(Some(from), next).last().map_or(from, |it| it.min(end)))
+}
+
+/// Gives up the oldest local segments if their files have lost all records, and the store has them. Local retention has no say.
+async fn give_up_lost(remote: &Rc<RemoteLog>) -> Result<Instant, RemoteError> {
+    let term = remote.term()?;
+    let Some(lost_end) = remote.log()?.lost_front() else { return Ok(Instant::NEVER) };
+    let local_start = remote.log()?.local_start();
+    // No local batch is left to compare the copies with.
+    let copied_end = check_copies(remote, local_start, lost_end, false).await?.min(lost_end);
+    let bases = remote.log_in(term)?.local_segments().into_iter().map(|it| it.base);
+    let base = bases.filter(|base| *base <= copied_end).max().unwrap_or(local_start);
+    if base > remote.checked_end().await?
+        && let Err(error) = remote.note_checked(base).await
+    {
+        debug!(%error, "after the next start, the copies are checked again");
+    }
+    if base > local_start {
+        give_up_below(remote, term, base).await?;
+        if remote.log()?.local_start() < base {
+            return Ok(now().after(WAITING_PAUSE));
+        }
+        warn!(topic = &*remote.topic, partition = remote.id.index, first_offset = %local_start, last_offset = %base.plus(-1), "the local segments have lost these records, so they are read from tiered storage");
+    }
+    remote.log()?.note_store_asked(lost_end);
+    Ok(Instant::NEVER)
 }
 
 /// Gives up the local segments below `base`.

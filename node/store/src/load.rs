@@ -544,7 +544,9 @@ impl Loader<'_> {
         let snapshot = self.producers.snapshot();
         let epochs = self.epochs.take_dirty();
         let sealed = Sealed { segment, index, times, aborted, next: next_base, snapshot, epochs };
-        self.sealed.push(segment);
+        // An empty segment is dated by the records behind it (`retention.rs`).
+        let largest = segment.largest.filter(|_| segment.bytes > 0);
+        self.sealed.push(Segment { largest, ..segment });
         if self.unstored.is_empty() {
             match store_files(self.found.path, &sealed).await {
                 Err(error) if error.may_pass() => {}

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 
 use flowstone_batch::BatchHeader;
-use flowstone_log::{Activity, Expired, FileKind, names};
+use flowstone_log::{Activity, Expired, FileKind, TimestampOffset, names};
 use flowstone_runtime::{fs, now, yield_now};
 use flowstone_types::{Instant, Offset, Timestamp, millis};
 use tracing::{info, warn};
@@ -104,9 +104,8 @@ async fn retain(log: &Rc<Inner>, now: Timestamp) -> Result<(), ReadError> {
 
 /// Finds the largest timestamp of the sealed segment at `base`.
 pub(crate) async fn date(log: &Rc<Inner>, base: Offset) -> Result<(), ReadError> {
-    let bytes = log.state.borrow().core.locate(base).bytes;
-    let largest = match log.indexes(base, bytes).await {
-        Ok(indexes) => indexes.times.last(),
+    let largest = match largest_timestamp(log, base).await {
+        Ok(largest) => largest,
         // What cannot be read tells no time, and must not stay for ever: its file's time counts.
         Err(ReadError::Corrupt { .. } | ReadError::OldFormat { .. }) => None,
         Err(error) if error.is_missing_file() => None,
@@ -114,6 +113,37 @@ pub(crate) async fn date(log: &Rc<Inner>, base: Offset) -> Result<(), ReadError>
     };
     log.state.borrow_mut().core.dated(base, largest);
     Ok(())
+}
+
+/// The timestamp by which the sealed segment at `base` expires. `None` if its file's time counts.
+///
+/// An empty file may be much younger than the records that it stands for, so it expires with the next records at the latest. That does
+/// not hold while its own records may come back: they may have later timestamps, and other replicas follow the log start.
+pub(crate) async fn largest_timestamp(
+    log: &Rc<Inner>,
+    base: Offset,
+) -> Result<Option<TimestampOffset>, ReadError> {
+    let bytes = log.state.borrow().core.locate(base).bytes;
+    let indexes = log.indexes(base, bytes).await?;
+    let own = indexes.times.last();
+    if bytes > 0 || own.is_some() || indexes.lost_from.is_some() && log.may_get_back(base) {
+        return Ok(own);
+    }
+    let (empty, next) = {
+        let core = &log.state.borrow().core;
+        let active = core.active().describe(core.active().created);
+        let mut all = core.sealed().iter().copied().chain([active]);
+        let empty = all.find(|it| it.base == base);
+        (empty, all.find(|it| it.bytes > 0))
+    };
+    let Some((empty, next)) = empty.zip(next) else { return Ok(None) };
+    let next_time = if let Some(known) = next.age_by() {
+        known
+    } else {
+        let largest = log.indexes(next.base, next.bytes).await?.times.last();
+        largest.map_or(next.modified, |it| it.timestamp)
+    };
+    Ok(Some(TimestampOffset { timestamp: next_time.min(empty.modified), offset: base }))
 }
 
 /// Whether batches of the active segment wait for space, and no earlier segment does.

@@ -5,6 +5,9 @@
 //! Invariant: index files that show a loss are not rebuilt while another replica may have the
 //! records, so a restart finds the loss again. All code that skips a gap at a segment's end calls
 //! [`Inner::check_end`].
+//!
+//! If the oldest local segments of a tiered log are lost, the remote store may have their records. They are not skipped before
+//! tiered storage has looked for them ([`Log::lost_front`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,10 +23,40 @@ use tracing::{error, warn};
 use crate::error::{Action, ReadError, StorageError};
 use crate::home::write_file;
 use crate::load::remove;
-use crate::log::Inner;
+use crate::log::{Inner, Log, State};
+use crate::retention::date;
 use crate::scan::SegmentScan;
 
+impl Log {
+    /// The end of the empty segments at the local start, unless the remote store was asked for them already. If the store has their
+    /// records, the local start must move behind them.
+    pub fn lost_front(&self) -> Option<Offset> {
+        self.0.state.borrow().lost_front()
+    }
+
+    /// Notes that the remote store lacks the empty segments that are left below `end`. They are repaired or skipped like any other.
+    pub fn note_store_asked(&self, end: Offset) {
+        self.0.state.borrow_mut().store_asked_below = end;
+    }
+}
+
+impl State {
+    fn lost_front(&self) -> Option<Offset> {
+        let core = &self.core;
+        let is_tiered = core.config().is_tiered || core.has_remote_part();
+        let local = core.spans().skip_while(|span| span.end <= core.local_start());
+        let last = local.take_while(|span| is_tiered && span.segment.bytes == 0).last()?;
+        (last.end > self.store_asked_below).then_some(last.end)
+    }
+}
+
 impl Inner {
+    /// Whether another replica or the remote store may have the lost records of the segment at `base`.
+    pub fn may_get_back(&self, base: Offset) -> bool {
+        let may_be_in_store = self.state.borrow().lost_front().is_some_and(|end| base < end);
+        may_be_in_store || self.watcher.may_be_repaired()
+    }
+
     /// Notes the damage of the empty segments that have lost their batches. Nobody may read them for long, especially on a follower.
     pub async fn find_lost_segments(&self) {
         let spans =
@@ -38,20 +71,26 @@ impl Inner {
         }
     }
 
-    /// Fails if the file of the segment at `base` has lost its last batches. If the partition has
-    /// no other replica, the loss is accepted, as in Kafka.
+    /// Fails if the file of the segment at `base` has lost its last batches. If nobody else
+    /// may have them, the loss is accepted, as in Kafka.
     pub async fn check_end(self: &Rc<Self>, base: Offset) -> Result<(), ReadError> {
         if !self.has_segment(base) || !self.state.borrow().is_stored(base) {
             return Ok(());
         }
         let bytes = self.limit(base);
+        let next = self.state.borrow().core.locate(base).next;
         let Some(offset) = self.indexes(base, bytes).await?.lost_from else { return Ok(()) };
+        if let Some(next) = next {
+            // The local start may have moved behind the segment meanwhile.
+            self.state.borrow().must_have(next.plus(-1))?;
+        }
         let path = self.log_path(base);
-        if !self.watcher.may_be_repaired() {
+        if !self.may_get_back(base) {
             error!(path = %path.display(), %offset, "no other replica has the lost records of this segment, so consumers skip them");
             let kinds = [FileKind::OffsetIndex, FileKind::TimeIndex];
             remove(&self.path(), &kinds.map(|kind| segment_file(base, kind))).await?;
-            return self.rebuild_indexes(base, bytes).await.map(drop);
+            self.rebuild_indexes(base, bytes).await?;
+            return date(self, base).await;
         }
         let offset = offset.max(self.state.borrow().core.local_start());
         let error = ReadError::Corrupt { path, position: bytes, offset };

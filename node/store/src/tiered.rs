@@ -20,7 +20,7 @@ use crate::error::{Action, ReadError, StorageError};
 use crate::home::write_file;
 use crate::load::remove;
 use crate::log::{Health, Inner, Log, State};
-use crate::retention::date;
+use crate::retention::{date, largest_timestamp};
 use crate::scan::SegmentScan;
 use crate::transactions;
 use crate::truncation::producers_at;
@@ -110,6 +110,7 @@ impl Log {
         let (segment, end) = log.state.borrow().sealed_at(base)?;
         log.check_end(base).await?;
         let indexes = log.indexes(base, segment.bytes).await?;
+        let largest = largest_timestamp(log, base).await?;
         let mut transaction_index = None;
         if segment.has_aborted {
             let aborted = transactions::load(&log.path(), base, Some(end)).await?;
@@ -132,7 +133,7 @@ impl Log {
         Ok(SegmentCopy {
             end,
             bytes,
-            largest_timestamp: indexes.times.last().map_or(segment.modified, |it| it.timestamp),
+            largest_timestamp: largest.map_or(segment.modified, |it| it.timestamp),
             offset_index: indexes.index.encode(),
             time_index: indexes.times.encode(),
             transaction_index,

@@ -340,9 +340,9 @@ impl Partition {
         acks::has_followers(&self.shell.replica())
     }
 
-    /// Whether another replica may have the batches that are damaged here.
+    /// Whether another replica or tiered storage may have the batches that are damaged here.
     pub fn may_be_repaired(&self) -> bool {
-        flowstone_store::Watcher::may_be_repaired(&*self.shell)
+        flowstone_store::Watcher::may_be_repaired(&*self.shell) || self.log.lost_front().is_some()
     }
 
     /// The error that a client gets for a failed read. Kafka's consumers give up after

@@ -31,6 +31,7 @@ use tracing::{error, warn};
 use crate::error::{Action, ReadError, StorageError};
 use crate::load::remove;
 use crate::log::{Health, Inner, Log, State};
+use crate::retention::largest_timestamp;
 use crate::store::Store;
 use expiry::Expiry;
 
@@ -393,8 +394,8 @@ async fn prepare_cleaning(log: &Rc<Inner>, time: Timestamp) -> Result<(), Stop> 
     };
     let read = async {
         for span in dirty.iter().filter(|it| it.segment.largest.is_none()) {
-            let indexes = log.indexes(span.segment.base, span.segment.bytes).await?;
-            log.state.borrow_mut().core.dated(span.segment.base, indexes.times.last());
+            let largest = largest_timestamp(log, span.segment.base).await?;
+            log.state.borrow_mut().core.dated(span.segment.base, largest);
         }
         let known = log.state.borrow().cleaning.oldest_dirty.map(|(base, _)| base);
         if let Some(first) = dirty.first().filter(|first| Some(first.segment.base) != known) {

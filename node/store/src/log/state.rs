@@ -98,6 +98,8 @@ pub(crate) struct Portable {
     pub high_watermark: Option<Offset>,
     pub cleaning: Cleaning,
     pub damaged: DamagedSegments,
+    /// The remote store was asked for the empty segments below this offset (`shortened.rs`).
+    pub store_asked_below: Offset,
     /// Expired segments whose files retention has yet to remove, oldest first.
     pub unretired: Vec<Offset>,
     pub unflushed: Unflushed,
@@ -156,6 +158,7 @@ impl State {
             high_watermark: None,
             cleaning: Cleaning::default(),
             damaged: DamagedSegments::default(),
+            store_asked_below: Offset::ZERO,
             unretired: Vec::new(),
             unflushed: Unflushed::default(),
             touched: !is_stored,

@@ -1,13 +1,14 @@
 //! Sealed segments that have lost their end, on a simulated disk. The log has three segments, from the offsets 0, 15 and 30.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::*;
 use crate::repair::{BATCH_BYTES, FIRST, Node, Replica, spoil};
 use flowstone_runtime::{File, OpenOptions, fs, sleep, wall_clock};
-use flowstone_store::Log;
-use flowstone_types::Offset;
+use flowstone_store::{Log, LogConfig};
+use flowstone_types::{Offset, Timestamp};
 
 const SECOND: &str = "/data/topic-0/00000000000000000015.log";
 const COUNT: u64 = 35;
@@ -220,5 +221,58 @@ fn without_another_replica_readers_continue_behind_the_loss() {
         // A replica that is added later can copy the log.
         let node = node.restart().await;
         assert_eq!((stops_at(&node.log).await, node.damaged_offsets()), (35, vec![]));
+    });
+}
+
+/// Removes files of the oldest segment a day after it was written. Returns the log start once that day's records have expired.
+async fn start_after_retention(removed: &[&str], is_only_replica: bool) -> i64 {
+    const DAY_MS: i64 = 86_400_000;
+    let (node, _) = Node::filled_with(COUNT, false).await;
+    let expired_at = Timestamp(wall_clock().0 + node.log.config().retention_ms + 1);
+    let remove = async {
+        sleep(Duration::from_millis(DAY_MS as u64)).await;
+        fs::remove_file(Path::new(FIRST)).await.unwrap();
+    };
+    let remove_indexes = async {
+        for kind in removed {
+            fs::remove_file(&Path::new(FIRST).with_extension(kind)).await.unwrap();
+        }
+    };
+    let node = node.restart_after(remove).await.restart_after(remove_indexes).await;
+    node.ear.is_only_replica.set(is_only_replica);
+    stops_at(&node.log).await;
+    node.store.retain(Timestamp(wall_clock().0 + 1)).await;
+    assert_eq!(node.log.log_start(), Offset(0), "nothing has expired yet");
+    node.store.retain(expired_at).await;
+    node.log.log_start().0
+}
+
+#[test]
+fn a_skipped_loss_does_not_hold_up_retention() {
+    live_in(1, |_, _| async { assert_eq!(start_after_retention(&[], true).await, 35) });
+    live_in(1, |_, _| async {
+        assert_eq!(start_after_retention(&["index", "timeindex"], false).await, 35);
+    });
+}
+
+/// Without the time index, nothing tells that the records have expired on the intact replicas.
+#[test]
+fn a_loss_that_awaits_its_repair_expires_only_by_its_own_timestamps() {
+    live_in(1, |_, _| async { assert_eq!(start_after_retention(&[], false).await, 35) });
+    live_in(1, |_, _| async { assert_eq!(start_after_retention(&["timeindex"], false).await, 0) });
+}
+
+#[test]
+fn a_tiered_log_skips_its_lost_oldest_segment_only_after_the_store_was_asked() {
+    live_in(1, |_, _| async {
+        let (node, _) = Node::filled_with(COUNT, false).await;
+        let remove = async { fs::remove_file(Path::new(FIRST)).await.unwrap() };
+        let node = node.restart_after(remove).await;
+        assert_eq!(node.log.lost_front(), None);
+        node.log.reconfigure(Arc::new(LogConfig { is_tiered: true, ..*node.log.config() }));
+        node.ear.is_only_replica.set(true);
+        assert_eq!((stops_at(&node.log).await, node.log.lost_front()), (0, Some(Offset(15))));
+        node.log.note_store_asked(Offset(15));
+        assert_eq!((stops_at(&node.log).await, node.log.lost_front()), (35, None));
     });
 }

@@ -429,3 +429,22 @@ def test_a_broker_with_another_prefix_starts_no_second_store(s3_server, tmp_path
         until(lambda: "lacks the object" in odd.log_tail(200) or is_claimed("other/"), what="the broker's first calls")
         assert not is_claimed("other/")
         assert flowstone("tiered status", status=1)["brokers"][-1]["store"] == "failing"
+
+
+@pytest.mark.parametrize("is_uploaded", [True, False])
+def test_the_lost_oldest_segments_are_skipped_only_if_the_store_lacks_them(new_broker, store, is_uploaded):
+    broker = new_broker(settings=store.settings).start()
+    topic = uploaded(broker, store)
+    topic.set("remote.log.copy.disable=true")
+    broker.stop()
+    if not is_uploaded:
+        topic.lose(1)
+    for base in (0, 1):
+        (broker.data / f"t-0/{base:020}.log").unlink()
+    # The broker does not know that it has checked the copies.
+    (broker.data / "t-0/flowstone-remote-time").unlink(missing_ok=True)
+    broker.start()
+    if not is_uploaded:
+        del topic.values[1]
+    topic.check(0)
+    until(lambda: local(broker) == ([2, 3] if is_uploaded else [1, 2, 3]), what="the removal of the empty files")
