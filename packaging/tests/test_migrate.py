@@ -88,7 +88,7 @@ def start_kafka(fleet):
     """create-secrets only stands in for the company's CA. The inventory does not name its directory."""
     fleet.run(f"/usr/share/flowstone/create-secrets --user shop --bootstrap {name(1)}:9092,{name(2)}:9092 secrets {' '.join(map(name, range(1, 5)))}")
     fleet.run(f"{KEYTOOL} -importcert -file secrets/ca.pem -keystore truststore.jks")
-    for number in range(1, 5):
+    for number in (1, 2, 3):
         fleet.run(f"openssl pkcs12 -export -in secrets/hosts/{name(number)}/node.pem -passout pass:hunter2 -out store.p12")
         fleet.run(f"{KEYTOOL} -importkeystore -srckeystore store.p12 -srcstorepass hunter2 -destkeystore n{number}.jks")
     admin = fleet.run("cat secrets/clients/admin.password").strip()
@@ -162,6 +162,26 @@ class TestASecuredCluster:
         assert fleet.ask("acls list") == acls
         assert fleet.play("migrate") == set()
 
+    def test_a_node_keeps_its_keystore_and_the_password_until_its_turn(self, fleet):
+        before = fleet.inventory
+        for number in (1, 2, 3, 4):
+            fleet.run(f"openssl pkcs12 -export -in secrets/hosts/{name(number)}/node.pem -passout pass:hunter2-new -out {name(number)}.p12")
+        keystores = "cksum </etc/kafka/keystore.jks"
+        old = fleet.each(keystores)
+        fleet.write(before + "    flowstone_files: {/etc/kafka/keystore.jks: '{{ inventory_hostname }}.p12'}\n")
+        assert "/etc/kafka/keystore.jks" in fleet.failure("configure").split("Refuse an invalid configuration")[1]
+        assert fleet.each(keystores) == old
+
+        fleet.write(fleet.inventory + "    flowstone_host_config: {ssl.keystore.type: PKCS12, ssl.keystore.password: hunter2-new}\n")
+        fleet.kill("configure", "Replace flowstone_files together with the keys")
+        assert fleet.each(keystores, [2, 3]) == old[1:]
+        fleet.play("configure")
+        assert fleet.each(keystores) == [fleet.run(f"cksum <{name(number)}.p12") for number in (1, 2, 3)]
+        assert fleet.each("cat /etc/kafka/keystore.jks.* | cksum") == old
+        assert fleet.each("journalctl -u flowstone --since @$(stat -c %Y /etc/kafka/keystore.jks) | grep -c 'Stopped flowstone'") == 3 * ["1\n"]
+        assert "hunter2" not in fleet.said
+        fleet.write(before)
+
     def test_the_migrated_cluster_is_changed_grown_and_shrunk(self, fleet):
         fleet.write(fleet.inventory + "    flowstone_config: {log.retention.hours: 8760, flowstone.undelete.ms: 1000}\n")
         with fleet.load("configure", CLIENT):
@@ -171,7 +191,7 @@ class TestASecuredCluster:
         fleet.add_host(4)
         assert "needs its own /etc/kafka/keystore.jks" in fleet.refusal("add_node")
         fleet.write(three)
-        fleet.add_host(4, ", flowstone_files: {/etc/kafka/keystore.jks: n4.jks}")
+        fleet.add_host(4, ", flowstone_files: {/etc/kafka/keystore.jks: n4.example.com.p12}")
         with fleet.load("add_node and remove_node", CLIENT):
             fleet.play("add_node")
             fleet.each("ls -d /data/kafka/*-[0-5]", [4])

@@ -14,6 +14,8 @@ OPTIONS = {
     "stdin": {"default": ""},
     # Whether the command concerns only this host's files.
     "is_local": {"type": "bool", "default": False},
+    # The command reads PATH.new in place of each of these paths.
+    "staged": {"type": "list", "elements": "str", "default": []},
     # For --check, if the command has no --dry-run.
     "is_skipped": {"type": "bool", "default": False},
     # The command is ended after this time.
@@ -28,7 +30,7 @@ def run(asked: dict[str, Any]) -> dict[str, Any]:
     words = shlex.split(asked["words"])
     if asked["is_skipped"]:
         return {}
-    done = host.flowstone(words, asked["stdin"], asked["is_local"], asked["seconds"])
+    done = host.flowstone(words, asked["stdin"], asked["is_local"], asked["seconds"], asked["staged"])
     if done.returncode != 0:
         return {"failed": True, "msg": f"{host.complaint(done)} {asked['advice']}".strip(), "has_output": bool(done.stdout)}
     return {"json": json.loads(done.stdout)} if "--json" in words else {}

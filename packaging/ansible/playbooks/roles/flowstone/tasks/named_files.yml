@@ -5,15 +5,36 @@
     creates: "{{ item }}"
   loop: "{{ (flowstone_node.files | list + flowstone_plan.model_files) | map('dirname') | unique }}"
 
-- name: Copy flowstone_files
-  ansible.builtin.copy:
-    src: "{{ item.value }}"
-    dest: "{{ item.key }}"
-    group: "{{ flowstone_found.group }}"
-    mode: "0640"
+# A new keystore may need a new password. So a node keeps the files that it has until its turn in update.yml.
+- name: Provide flowstone_files
   diff: false
-  loop: "{{ flowstone_node.files | dict2items }}"
-  register: flowstone_provided
+  module_defaults:
+    ansible.builtin.copy:
+      group: "{{ flowstone_found.group }}"
+  block:
+    - name: Compare flowstone_files
+      check_mode: true
+      ansible.builtin.copy:
+        src: "{{ item.value }}"
+        dest: "{{ item.key }}"
+        mode: "0640"
+      loop: "{{ flowstone_node.files | dict2items }}"
+      register: flowstone_provided
+
+    - name: Copy the files that the host lacks
+      ansible.builtin.copy:
+        src: "{{ flowstone_node.files[item] }}"
+        dest: "{{ item }}"
+        mode: "0640"
+        force: false
+      loop: "{{ flowstone_staged }}"
+
+    - name: Put the new files beside the present ones
+      ansible.builtin.copy:
+        src: "{{ flowstone_node.files[item] }}"
+        dest: "{{ item }}.new"
+        mode: "0640"
+      loop: "{{ flowstone_staged }}"
 
 - name: Prepare a node of an adopted cluster
   when: flowstone_plan.is_adopted and flowstone_plan.new_dirs | length > 0

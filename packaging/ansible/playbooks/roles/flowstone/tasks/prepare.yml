@@ -41,14 +41,15 @@
 # With --check, the files that the keys name may be missing.
 - name: Check the new configuration
   when:
-    - flowstone_wanted.stale_config | length > 0
-    - not ansible_check_mode or (flowstone_found.is_installed and not flowstone_plan.model and flowstone_provided | default({}) is not changed)
+    - flowstone_wanted.stale_config | length > 0 or flowstone_staged | length > 0
+    - not ansible_check_mode or (flowstone_found.is_installed and not flowstone_plan.model and flowstone_staged | length == 0)
   block:
     - name: Let the node's command read the configuration
       flowstone_command:
         words: info -c /dev/stdin
         stdin: "{{ flowstone_wanted.whole }}"
         is_local: true
+        staged: "{{ flowstone_staged }}"
       register: flowstone_info
       no_log: true
       failed_when: false

@@ -40,13 +40,20 @@ def must(*words: str) -> str:
     return done.stdout
 
 
-def flowstone(words: Sequence[str], stdin: str = "", is_local: bool = False, seconds: float | None = None) -> subprocess.CompletedProcess[str]:
-    """Runs `flowstone` with the node's variables. Unless the command is local, it connects as the node does, or as upgrade.env says."""
+def flowstone(
+    words: Sequence[str], stdin: str = "", is_local: bool = False, seconds: float | None = None, staged: Sequence[str] = ()
+) -> subprocess.CompletedProcess[str]:
+    """Runs `flowstone` with the node's variables. Unless the command is local, it connects as the node does, or as upgrade.env says.
+
+    In a mount namespace of its own, the command finds PATH.new at each staged PATH, whichever key or file names that path.
+    """
     sources = [ENVIRONMENT]
     if not is_local and ("can-stop" in words or not read(CONFIG).startswith(HEADER)):
         sources.append(f"{ETC}/upgrade.env")
     script = "set -a; " + "".join(f"[ ! -r {path} ] || . {path}; " for path in sources) + f'exec timeout {seconds or 0} flowstone "$@"'
-    return run("sh", "-c", script, "sh", *words, stdin=stdin, env={} if is_local else {"FLOWSTONE_NODE_CONFIG": CONFIG})
+    mounts = "".join(f"mount --bind {shlex.quote(path)}.new {shlex.quote(path)} || exit; " for path in staged)
+    shell = ["unshare", "--mount", "sh"] if staged else ["sh"]
+    return run(*shell, "-c", mounts + script, "sh", *words, stdin=stdin, env={} if is_local else {"FLOWSTONE_NODE_CONFIG": CONFIG})
 
 
 def ask(*words: str) -> Any:  # noqa: ANN401
