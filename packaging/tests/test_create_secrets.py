@@ -113,6 +113,15 @@ def test_a_certificate_gets_a_new_alias(tmp_path):
     assert run(tmp_path, "--alias", "a.example.com=10.0.1.1").stdout == ""
 
 
+def test_a_new_certificate_keeps_the_aliases(tmp_path):
+    names = ["openssl", "x509", "-noout", "-ext", "subjectAltName", "-in", tmp_path / "hosts/a.example.com/node.pem"]
+    run(tmp_path, "--alias", "a.example.com=10.0.1.1")
+    assert "node.pem" in run(tmp_path, "--renew", "400").stdout
+    assert subprocess.check_output(names, text=True).endswith(" DNS:a.example.com, IP Address:10.0.1.1\n")
+    run(tmp_path, "--alias", "a.example.com=b.example.com")
+    assert subprocess.check_output(names, text=True).endswith(" DNS:a.example.com, DNS:b.example.com, IP Address:10.0.1.1\n")
+
+
 def test_a_certificate_with_sha_1_is_refused(tmp_path):
     run(tmp_path)
     keystore = tmp_path / "hosts/a.example.com/node.pem"
