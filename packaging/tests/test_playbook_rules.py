@@ -1,5 +1,6 @@
 """The rules of the playbooks, without hosts."""
 
+import grp
 import json
 import os
 import re
@@ -38,6 +39,8 @@ controller.quorum.bootstrap.servers=n1:9093
 log.dirs=/kafka
 super.users=User:broker
 """
+ANSWER = {"voters": {it: f"n{it}:9093" for it in "123"}, "brokers": {it: f"n{it}:19092" for it in "123"}, "users": ["shop"]}
+WITHOUT_DATA = {"formatted": {}, "is_running": False}
 
 
 def member(number, found=EMPTY_HOST, **variables):
@@ -59,6 +62,19 @@ def installed(secrets, count, before, after, answer=None):
     hosts = [running(int(it.id), files.render(first, it)[0]) for it in first.members]
     hosts += [EMPTY_HOST] * after.pop("added", 0)
     return Cluster("configure", [member(number, it, node_id=number, secrets_dir=str(secrets), **after) for number, it in enumerate(hosts, 1)], answer or {})
+
+
+def adopted(number, text=OWN_FILE, **found):
+    return running(number, text.replace("N", str(number))) | found
+
+
+def play(folder, play, *options):
+    """Runs a play on this machine, with the inventory `hosts`."""
+    (folder / "play.yml").write_text(json.dumps([{"hosts": "all", "connection": "local", "gather_facts": False, **play}]))
+    command = [ANSIBLE / "ansible-playbook", "-i", "hosts", "play.yml", "-e", f"ansible_python_interpreter={sys.executable}", *options]
+    env = os.environ | {"ANSIBLE_HOME": str(folder / "home"), "LC_ALL": "C.UTF-8"}
+    done = subprocess.run(command, cwd=folder, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.parametrize(
@@ -100,12 +116,7 @@ def test_an_ini_inventory_has_the_types_of_the_specification(tmp_path):
         {"flowstone_decide": {"step": "inventory"}, "register": "node"},
         {"copy": {"content": "{{ node | to_json }}", "dest": f"{tmp_path}/{{{{ inventory_hostname }}}}"}},
     ]
-    play = {"hosts": "all", "connection": "local", "gather_facts": False, "vars": {"flowstone_playbook": "install"}, "tasks": tasks}
-    (tmp_path / "play.yml").write_text(json.dumps([play]))
-    command = [ANSIBLE / "ansible-playbook", "-i", "hosts", "play.yml", "-e", f"flowstone_schema_registry=False ansible_python_interpreter={sys.executable}"]
-    env = os.environ | {"ANSIBLE_HOME": str(tmp_path / "home"), "LC_ALL": "C.UTF-8"}
-    done = subprocess.run(command, cwd=tmp_path, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    play(tmp_path, {"vars": {"flowstone_playbook": "install"}, "tasks": tasks}, "-e", "flowstone_schema_registry=False")
     a, b = (json.loads((tmp_path / name).read_text()) for name in "ab")
     assert [a["tpm"], a["tune"], a["schema_registry"], a["roles"], a["problems"]] == [False, False, False, ["broker"], []]
     assert b["problems"] == ["flowstone_confg is no variable of these playbooks. Did you mean flowstone_config?"]
@@ -177,6 +188,84 @@ def test_an_adopted_node_without_its_data_is_no_new_node():
     for variables, reason in [({}, "If its disk is missing, mount the disk"), ({"node_id": 2}, "/kafka had data, and is empty")]:
         cluster = Cluster("configure", [member(1, running(1, OWN_FILE.replace("N", "1"))), member(2, lost, **variables)], {"brokers": {"2": "n2:19092"}})
         assert reason in "".join(guard.refusals(cluster, cluster.members[1]))
+
+
+@pytest.mark.skipif(not ANSIBLE.exists(), reason="needs Ansible")
+def test_the_preparation_replaces_no_file_that_a_node_has(tmp_path):
+    (tmp_path / "hosts").write_text("a\n")
+    (tmp_path / "renewed").write_text("new")
+    (tmp_path / "keystore").write_text("old")
+    variables = {
+        "flowstone_node": {"files": {f"{tmp_path}/{name}": f"{tmp_path}/renewed" for name in ("keystore", "keytab")}},
+        "flowstone_found": {"group": grp.getgrgid(os.getgid()).gr_name},
+        "flowstone_plan": {"model_files": [], "is_adopted": False},
+    }
+    play(tmp_path, {"vars": variables, "tasks": [{"import_role": {"name": str(ROLE), "tasks_from": "named_files.yml"}}]})
+    assert {path.name: path.read_text() for path in tmp_path.glob("key*")} == {"keystore": "old", "keystore.new": "new", "keytab": "new", "keytab.new": "new"}
+
+
+@pytest.mark.parametrize(
+    ("answer", "is_asked"),
+    [
+        (ANSWER | {"tried": ["shop"], "refused": ["shop"]}, True),
+        (ANSWER | {"tried": ["shop"]}, False),
+        (ANSWER | {"users": []}, False),
+        (ANSWER, True),
+        ({}, True),
+    ],
+)
+def test_the_password_of_an_adopted_user_is_replaced_only_on_request(tmp_path, answer, is_asked):
+    (tmp_path / "clients").mkdir()
+    (tmp_path / "clients/shop.password").write_text("leaked\n")
+    node = member(1, adopted(1), secrets_dir=str(tmp_path), users={"shop": []})
+    node.wanted.passwords = ["shop"]
+    assert ["another password for shop" in it for it in guard.questions(Cluster("configure", [node], answer), node)] == [True] * is_asked
+
+
+@pytest.mark.parametrize(
+    ("found", "lost", "voters", "voter"),
+    [
+        (adopted(3, **WITHOUT_DATA), ["n3"], "123", "C://n3:9093"),
+        (EMPTY_HOST, ["n3"], "123", "C://n3:9093"),
+        (adopted(3), ["n3"], "12", "C://n3:9093"),
+        (adopted(3), [], "123", "C://n3:9093"),
+        (adopted(3), [], "12", ""),
+    ],
+)
+def test_an_adopted_voter_votes_again_and_an_observer_stays_one(found, lost, voters, voter):
+    members = [member(number, adopted(number), lost=lost) for number in (1, 2)] + [member(3, found, node_id=3, lost=lost)]
+    cluster = Cluster("install", members, ANSWER | {"voters": {it: f"n{it}:9093" for it in voters}})
+    assert guard.refusals(cluster, members[2]) == []
+    assert guard.plan(cluster, members[2])["voter"] == voter
+
+
+@pytest.mark.parametrize("found", [adopted(3, **WITHOUT_DATA), EMPTY_HOST])
+@pytest.mark.parametrize("lost", [[], ["n3"]])
+def test_a_node_of_a_silent_adopted_cluster_is_formatted_only_on_request(found, lost):
+    members = [member(number, adopted(number, is_running=False), lost=lost) for number in (1, 2)] + [member(3, found, node_id=3, lost=lost)]
+    refusals = guard.refusals(Cluster("configure", members, {}), members[2])
+    assert ["Mount the disk" in it for it in refusals] == ([] if lost else [True])
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+@pytest.mark.parametrize("own", ["OUT://nN:19092,C://nN:9093", "OUT://:9092"])
+def test_brokers_behind_a_load_balancer_have_their_own_names(own, is_named):
+    text = OWN_FILE + f"listeners=LB://:9094,OUT://:9092,C://:9093\nadvertised.listeners=LB://kafka:910N,{own}\n"
+    members = [member(number, adopted(number, text), **({"host": f"n{number}"} if is_named else {})) for number in (1, 2, 3)]
+    cluster = Cluster("configure", members, ANSWER)
+    assert [guard.refusals(cluster, it) for it in members] == [[], [], []]
+    assert [it.host for it in members] == ["n1", "n2", "n3"]
+
+
+def test_a_network_for_replication_renames_no_host(tmp_path):
+    listeners = [{"name": "replication", "port": 9094, "host": "10.0.1.1", "protocol": "SASL_SSL"}]
+    variables = {"listeners": listeners, "config": {"inter.broker.listener.name": "REPLICATION"}}
+    cluster = installed(tmp_path, 1, variables, dict(variables))
+    assert list(guard.of_identity(cluster, cluster.members[0])) == []
+    (tmp_path / "hosts/n1").mkdir(parents=True)
+    (tmp_path / "hosts/n1/node.pem").touch()
+    by_hand = member(1, vars(cluster.members[0].found) | {"is_rendered": False}, secrets_dir=str(tmp_path))
+    assert guard.plan(Cluster("configure", [by_hand], ANSWER), by_hand)["own_address"] == "n1:9092"
 
 
 def test_an_edit_changes_only_its_keys():

@@ -38,11 +38,12 @@ class Member:
         """Whether the inventory sets one of these variables, which have no prefix here."""
         return any(name in self.wanted.given for name in names)
 
-    def take_defaults_from(self, config: NodeConfig) -> None:
-        """Completes the inventory with a node's keys."""
+    def take_defaults_from(self, config: NodeConfig, secrets: Secrets) -> None:
+        """Completes the inventory with a node's keys. A host keeps the name under which the secrets have its certificate."""
+        certified = next((host for host in config.hosts.values() if secrets.has(f"hosts/{host}/node.pem")), "")
         self.id = self.id or config.id
         self.roles = self.roles if self.is_given("roles") else config.roles
-        self.host = self.host if self.is_given("host") else config.host or self.host
+        self.host = self.host if self.is_given("host") else certified or config.host or self.host
         self.data_dirs = self.data_dirs if self.is_given("log_dirs", "disks") else config.data_dirs
 
 
@@ -74,12 +75,14 @@ class Cluster:
     def adopt(self, member: Member) -> None:
         """Completes a member of an adopted cluster."""
         if member.formatted or (member.now.id == member.id and member.now.controllers == self.with_data[0].now.controllers):
-            member.take_defaults_from(member.now)
+            member.take_defaults_from(member.now, self.secrets)
             return
         if not member.is_reached and not member.id:
             member.id = next((node for node, address in self.registered.items() if address.rpartition(":")[0] == member.host), "")
         if not member.is_given("roles"):
-            member.roles = ["broker"]
+            # A host that replaces a node has that node's roles.
+            known = {"broker": self.answer.get("brokers", {}), "controller": self.voters}
+            member.roles = [role for role, ids in known.items() if member.id in ids] or ["broker"]
         models = [it for it in self.with_data if set(member.roles) <= set(it.now.roles)]
         member.model = min(models, key=lambda it: len(it.now.roles), default=None)
         if member.model and not member.is_given("log_dirs", "disks"):

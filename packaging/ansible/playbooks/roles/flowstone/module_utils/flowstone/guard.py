@@ -63,9 +63,14 @@ def is_foreign(cluster: Cluster, member: Member) -> bool:
     return any(meta["cluster"] != expected for meta in member.formatted.values())
 
 
-def is_renamed(member: Member) -> bool:
-    """Whether the node has another name than in the inventory."""
-    return bool(member.formatted) and member.now.host not in ("", member.host)
+def former_name(member: Member) -> str:
+    """The node's name, if the inventory has another one. The first listener of a rendered file has the flowstone_host."""
+    if not member.formatted:
+        return ""
+    names = list(member.now.hosts.values())
+    if member.found.is_rendered:
+        return "" if names[:1] in ([], [member.host]) else names[0]
+    return "" if member.host in names else member.now.host
 
 
 def of_secrets(cluster: Cluster, member: Member) -> Iterator[str]:
@@ -103,8 +108,8 @@ def of_founding(cluster: Cluster, member: Member) -> Iterator[str]:
 def of_identity(cluster: Cluster, member: Member) -> Iterator[str]:
     """A node stays the same node."""
     has_other_id = any(meta["node"] != member.id for meta in member.formatted.values())
-    if is_renamed(member) or has_other_id or (member.formatted and member.now.roles not in ([], member.roles)):
-        old_name = f"If only the host's name in the inventory is new, set flowstone_host: {member.now.host}. " if is_renamed(member) else ""
+    if former_name(member) or has_other_id or (member.formatted and member.now.roles not in ([], member.roles)):
+        old_name = f"If only the host's name in the inventory is new, set flowstone_host: {former_name(member)}. " if former_name(member) else ""
         yield f"The id, the roles and the flowstone_host of a node cannot change. {old_name}Otherwise remove the node, delete its data, and add it again."
 
 
@@ -152,6 +157,12 @@ def of_directories(cluster: Cluster, member: Member) -> Iterator[str]:
     empty = [path for path in dirs if path in recorded and path not in member.formatted]
     if empty and member.name not in member.wanted.lost:
         yield f"{', '.join(empty)} had data, and is empty. Mount the disk. If its data is lost, repeat this with -e flowstone_lost={member.name}."
+    is_unknown = cluster.is_adopted and not cluster.has_answered and not recorded
+    if is_unknown and member.name not in member.wanted.lost:
+        yield (
+            f"{', '.join(dirs)} is empty, and no broker answers whether node {member.id} had data. Mount the disk. "
+            f"Add a new host once the cluster runs. If the data is lost, repeat this with -e flowstone_lost={member.name}."
+        )
     if not set(member.formatted) <= set(dirs) or (recorded or list(member.formatted))[:1] not in ([], dirs[:1]):
         yield (
             f"The node has data in {', '.join(member.formatted)}. Keep these directories, and keep the first one first. "
@@ -271,7 +282,7 @@ def of_renewal(cluster: Cluster, member: Member) -> Iterator[str]:
     """The state of the disks does not matter here."""
     if not cluster.uses_secrets:
         yield "This cluster has its own certificates. Name the new keystores in flowstone_files, and run configure."
-    elif not cluster.id or "node.pem" not in member.found.sums or is_renamed(member):
+    elif not cluster.id or "node.pem" not in member.found.sums or former_name(member):
         yield f"The host has no node {member.host} of the cluster in {cluster.secrets.directory}. Correct the inventory, or run install first."
 
 
@@ -286,9 +297,12 @@ def questions(cluster: Cluster, member: Member) -> Iterator[str]:
             if 0 < cluster.secrets.issued_at(source) < member.found.issued[name] and not is_renewed(cluster, member, source):
                 yield f"{member.name} would get an older {name} than it has. {cluster.secrets.directory} may be an old copy."
     if cluster.playbook in APPLYING and member is cluster.broker:
-        for user in cluster.answer.get("refused", []):
-            if cluster.secrets.password(user) == cluster.secrets.password_of_clients(user):
-                yield f"The cluster has another password for {user} than {cluster.secrets.directory}, which may be an old copy. It would be replaced."
+        for user in changed_passwords(cluster, member):
+            may_exist = user in cluster.answer.get("users", []) if cluster.has_answered else cluster.is_adopted
+            # Only create-secrets records a password, and thereby shows that the operator has changed the file since.
+            if may_exist and cluster.secrets.password_of_clients(user) in (None, cluster.secrets.password(user)):
+                has = "has" if user in cluster.answer.get("refused", []) else "may have"
+                yield f"The cluster {has} another password for {user} than {cluster.secrets.directory}, which may be an old copy. It would be replaced."
 
 
 def is_renewed(cluster: Cluster, member: Member, name: str) -> bool:
@@ -325,7 +339,9 @@ def warnings(cluster: Cluster) -> Iterator[str]:
 
 def joins_quorum(cluster: Cluster, member: Member) -> bool:
     """Whether the node is to be a voter of a dynamic quorum. An adopted controller may be an observer on purpose."""
-    is_asked = not cluster.is_adopted or (member.is_given("roles") and not cluster.with_data[0].now.static_voters)
+    # An interrupted run may have removed the voter of a lost disk already.
+    is_voter = member.is_given("roles") or member.id in cluster.voters or member.name in member.wanted.lost
+    is_asked = not cluster.is_adopted or (is_voter and not cluster.with_data[0].now.static_voters)
     return "controller" in member.roles and is_asked
 
 
@@ -341,7 +357,7 @@ def ports(cluster: Cluster, member: Member, config: NodeConfig) -> list[str]:
 
 
 def changed_passwords(cluster: Cluster, member: Member) -> list[str]:
-    """The users whose password the cluster refuses. If no login could be tried, those whose password file has changed."""
+    """The users whose password the cluster refuses. If no login could be tried, those whose password file may have changed."""
     secrets = cluster.secrets
     untried = [user for user in member.wanted.passwords if user not in cluster.answer.get("tried", [])]
     return [*cluster.answer.get("refused", []), *(user for user in untried if secrets.password(user) != secrets.password_of_clients(user))]
@@ -359,7 +375,7 @@ def plan(cluster: Cluster, member: Member) -> dict[str, Any]:
     removed = next((it for it in cluster.members if it not in staying), None)
     mechanisms = [mechanism for it in cluster.brokers for enabled in it.now.scram_mechanisms().values() for mechanism in enabled]
     minimum = member.wanted.config.get("min.insync.replicas") if cluster.is_adopted else config.keys.get("min.insync.replicas", "1")
-    own_port = next(iter(config.advertised.values()))[1] if config.advertised else ""
+    _, own_port = min(config.advertised.values(), key=lambda it: it[0] != member.host, default=("", ""))
     return common | {
         "questions": list(questions(cluster, member)),
         "is_adopted": cluster.is_adopted,

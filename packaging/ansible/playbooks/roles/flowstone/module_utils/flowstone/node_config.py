@@ -55,9 +55,14 @@ class NodeConfig:
         return self.address(self.controller_names[0]) if self.controller_names and "controller" in self.roles else ""
 
     @property
+    def hosts(self) -> dict[str, str]:
+        """The host of each listener that names one."""
+        return {name: address.rpartition(":")[0] for name in self.listeners if (address := self.address(name))}
+
+    @property
     def host(self) -> str:
-        """The host of the first listener that names one."""
-        return next((address.rpartition(":")[0] for address in map(self.address, self.listeners) if address), "")
+        """The host at which other nodes reach this one. A listener for clients may advertise a load balancer."""
+        return next((self.hosts[name] for name in [self.inter_broker_name, *self.controller_names] if name in self.hosts), "")
 
     def protocol(self, listener: str) -> str:
         """The security protocol of a listener."""
