@@ -9,6 +9,7 @@ OPTIONS = {
     "disks": {"type": "dict", "default": {}},
     "kafka_unit": {"default": ""},
     "kafka_config": {"default": ""},
+    "is_going_back": {"type": "bool", "default": False},
 }
 
 if __name__ == "__main__":

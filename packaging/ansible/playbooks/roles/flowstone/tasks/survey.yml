@@ -7,4 +7,5 @@
     disks: "{{ flowstone_node.disks }}"
     kafka_unit: "{{ flowstone_node.kafka_unit }}"
     kafka_config: "{{ flowstone_node.kafka_config }}"
+    is_going_back: "{{ flowstone_playbook == 'migrate_back' }}"
   register: flowstone_found

@@ -17,7 +17,7 @@ import os
 import pwd
 import re
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -26,7 +26,7 @@ from . import RefusalError, host, properties
 from .host import SERVICE
 from .node_config import CONFIG, ENVIRONMENT, ETC, NodeConfig, named_files
 
-# Kafka's unit, its file with a checksum, and the names of the keys with which Flowstone began.
+# Kafka's unit, its file with a checksum, its command with the overrides, and the names of the keys with which Flowstone began.
 RECORD = Path(ETC, "kafka.json")
 # It exists while Flowstone has Kafka's place, and has the text DONE once the node was in sync.
 REPLACED = Path(ETC, "replaces-kafka")
@@ -54,8 +54,8 @@ class Kafka:
         used = [self.process / "cwd" / it for it in self.arguments if it.endswith(".properties") and not it.startswith("-") and "=" not in it]
         if used and not any(it.exists() and it.samefile(file) for it in used):
             raise RefusalError(f"{self.unit} runs with {used[-1].resolve()}, not with {file}. Correct flowstone_kafka_config.")
-        overrides = [self.arguments[at + 1].partition("=") for at, it in enumerate(self.arguments) if it == "--override"]
-        self.text = properties.edit(properties.in_ascii(as_kafka_reads(file)), {key: value for key, _, value in overrides})
+        self.overrides = overrides_in(self.arguments)
+        self.text = properties.edit(properties.in_ascii(as_kafka_reads(file)), self.overrides)
 
     def system_property(self, name: str) -> str | None:
         """A value of `java -D`."""
@@ -94,6 +94,17 @@ class Kafka:
 def as_kafka_reads(file: str) -> str:
     """Kafka reads its file as ISO 8859-1."""
     return Path(file).read_bytes().removeprefix(b"\xef\xbb\xbf").decode("latin-1")
+
+
+def overrides_in(arguments: list[str]) -> dict[str, str]:
+    """The keys that `--override` sets on a command line."""
+    return {key: value.strip() for key, value in re.findall(r"\x00--override[\x00=]([^\x00=]+)=([^\x00]*)", "\0".join(arguments))}
+
+
+def command_of(unit: str) -> list[str]:
+    """The words of a service's command, with its variables as they are written."""
+    shown = host.run("systemctl", "show", "--property=ExecStart", "--", unit).stdout
+    return " ".join(re.findall(r"argv\[]=(.*?) ; ignore_errors=", shown)).split()
 
 
 def java_process(unit: str) -> Path:
@@ -138,12 +149,14 @@ def prepare(kafka: Kafka, changes: Mapping[str, str | None]) -> bool:
     sandbox = config.sandbox([path for _, path in named_files(keys)])
     own = f"{note}[Unit]\nConditionPathExists={REPLACED}\n\n[Service]\n{kafka.identity()}{sandbox}"
     variables = "".join(name + '="' + re.sub(r'([\\"$`])', r"\\\1", value) + '"\n' for name, value in sorted(kafka.variables(text).items()))
+    noted = {"unit": kafka.unit, "command": command_of(kafka.unit), "overrides": kafka.overrides}
+    noted |= {"file": kafka.file, "sum": host.checksum(kafka.file), "keys": list(keys)}
     changed = [
         host.write(UNITS / f"{SERVICE}.d/kafka.conf", own.encode(), 0o644),
         write_conditions(kafka.unit, config),
         host.write(ENVIRONMENT, variables.encode(), 0o600),
         host.write(CONFIG, text.encode(), 0o640, (0, grp.getgrnam("flowstone").gr_gid)),
-        host.write(RECORD, json.dumps({"unit": kafka.unit, "file": kafka.file, "sum": host.checksum(kafka.file), "keys": list(keys)}).encode(), 0o600),
+        host.write(RECORD, json.dumps(noted).encode(), 0o600),
     ]
     host.must("systemctl", "daemon-reload")
     return any(changed)
@@ -163,33 +176,64 @@ def to_flowstone(seconds: float) -> None:
     stop(unit)
     try:
         start_flowstone(seconds)
-    except RefusalError as failure:
+    except (RefusalError, OSError) as failure:
         try:
             leave_flowstone(seconds)
             start_kafka(unit, seconds)
-        except RefusalError as second:
+        except (RefusalError, OSError) as second:
             raise RefusalError(f"{failure} The node is down, because it could not go back to Kafka. {second}") from None
         raise RefusalError(f"{failure} The node runs Kafka again.") from None
 
 
+def way_back(noted: Mapping[str, Any]) -> dict[str, list[str]]:
+    """What prevents a start of Kafka with Flowstone's values, and the overrides that a script may still add. It has no value of a key."""
+    unit, file = noted["unit"], noted["file"]
+    problems = []
+    if host.unit(unit)["LoadState"] != "loaded":
+        problems.append(f"{unit} is missing or masked. Restore Kafka's service.")
+    if not os.path.isfile(file):
+        problems.append(f"Kafka's file {file} is missing. Restore it.")
+    # The process has shown the values of variables, and what a script adds. A changed command can only be read as it is written.
+    command, seen = command_of(unit), noted.get("overrides", {})
+    of_unit = overrides_in(command)
+    if command == noted.get("command"):
+        of_unit = {key: seen.get(key, value) for key, value in of_unit.items()}
+    of_script = {key: value for key, value in seen.items() if key not in overrides_in(noted["command"])}
+    changes = changes_for_kafka(noted, [*of_unit, *of_script]) if host.read(REPLACED) == DONE else {}
+    differing = [key for key, value in of_unit.items() if changes.get(key, value) != value]
+    if differing:
+        problems.append(
+            f"{unit} overrides {', '.join(differing)} with another value than Flowstone has. Remove that --override, and run `systemctl daemon-reload`."
+        )
+    return {"problems": problems, "overrides": [key for key, value in of_script.items() if changes.get(key, value) != value]}
+
+
 def to_kafka(seconds: float) -> None:
-    """Goes back to Kafka, with the keys that Flowstone has now. If Kafka cannot start, the node stays on Flowstone."""
+    """Goes back to Kafka, with the keys that Flowstone has now. If Kafka cannot start, the node stays on Flowstone, and Kafka's file as it was."""
     noted = record()
-    was_replaced = REPLACED.exists()
-    was_done = host.read(REPLACED) == DONE
+    replaced = REPLACED.read_bytes() if REPLACED.exists() else None
+    file = Path(noted["file"])
+    former = file.read_bytes()
+    carried = with_flowstones_keys(noted) if replaced == DONE.encode() else former
     try:
         leave_flowstone(seconds)
-        if was_done:
-            carry_keys(noted)
+        if carried != former:
+            write_like(file, f"{file}.before-flowstone", former)
+            write_like(file, file, carried)
         start_kafka(noted["unit"], seconds)
-    except RefusalError as failure:
-        if not was_replaced:
+    except (RefusalError, OSError) as failure:
+        if replaced is None:
             raise
-        stop(noted["unit"])
         try:
+            stop(noted["unit"])
+            # Also if Flowstone does not start, the next run must know that Flowstone's keys have applied.
+            host.write(REPLACED, replaced, 0o644)
             start_flowstone(seconds)
-        except RefusalError as second:
+        except (RefusalError, OSError) as second:
             raise RefusalError(f"{failure} The node is down, because Flowstone does not start either. {second}") from None
+        finally:
+            if REPLACED.exists():
+                write_like(file, file, former)
         raise RefusalError(f"{failure} The node runs Flowstone again.") from None
 
 
@@ -238,21 +282,33 @@ def holds_records(journal: Path) -> bool:
     return done.returncode != 0 or '"frame_position"' in done.stdout
 
 
-def carry_keys(noted: Mapping[str, Any]) -> None:
-    """Gives Kafka's file the values of Flowstone's file. With an older retention, Kafka would delete records."""
+def changes_for_kafka(noted: Mapping[str, Any], of_kafka: Collection[str]) -> dict[str, str | None]:
+    """What gives a Kafka with these keys the values of Flowstone, also its defaults. With an older retention, Kafka would delete records."""
     keys = properties.parse(host.read(CONFIG))
     changes: dict[str, str | None] = {key: None for key in noted["keys"] if key not in keys}
-    changes |= {key: value.strip() for key, value in keys.items() if not key.startswith("flowstone.")}
-    file = Path(noted["file"])
-    old = as_kafka_reads(noted["file"])
-    new = properties.edit(old, changes)
-    if new != old:
-        status = file.stat()
-        owner = (status.st_uid, status.st_gid)
-        host.write(f"{file}.before-flowstone", file.read_bytes(), status.st_mode & 0o777, owner)
-        host.write(file, new.encode("latin-1"), status.st_mode & 0o777, owner)
-        if shutil.which("restorecon"):
-            host.run("restorecon", str(file))
+    lacking = [key for key in of_kafka if key not in keys]
+    if lacking:
+        changes |= dict.fromkeys(keys_with_effect().intersection(lacking))
+    return changes | {key: value.strip() for key, value in keys.items() if not key.startswith("flowstone.")}
+
+
+def keys_with_effect() -> set[str]:
+    """The keys whose default applies to Flowstone if its file lacks them. Kafka keeps all others, such as those of its plugins."""
+    entries = re.findall(r"^  (\S+)\n((?: {6}.*\n)+)", host.must("flowstoned", "config", "--list"), re.MULTILINE)
+    return {key for key, text in entries if not re.search(r"\.class(\.name)?$", key) and not re.search(r"; (refused|accepted, not needed):", text)}
+
+
+def with_flowstones_keys(noted: Mapping[str, Any]) -> bytes:
+    """Kafka's file with the values of Flowstone."""
+    text = as_kafka_reads(noted["file"])
+    return properties.edit(text, changes_for_kafka(noted, properties.parse(text))).encode("latin-1")
+
+
+def write_like(model: Path, path: str | Path, data: bytes) -> None:
+    """Writes a file with the owner and the mode of another."""
+    status = model.stat()
+    if host.write(path, data, status.st_mode & 0o777, (status.st_uid, status.st_gid)) and shutil.which("restorecon"):
+        host.run("restorecon", str(path))
 
 
 def start_kafka(unit: str, seconds: float) -> None:

@@ -40,6 +40,8 @@ def refusals(cluster: Cluster, member: Member) -> Iterator[str]:
     if cluster.playbook == "migrate_back":
         if is_added(member) and member.is_running and (not wanted.only or member.name in wanted.only):
             yield "The playbook migrate has not replaced a Kafka on this host. Run remove_node for the host first."
+        if is_due(cluster, member):
+            yield from kafka["way_back"]["problems"]
         return
     if not is_due(cluster, member):
         return
@@ -66,6 +68,11 @@ def questions(cluster: Cluster, member: Member) -> Iterator[str]:
         yield f"{member.name} has tiered storage. Follow migration.md in the manual first, up to {step}."
     if cluster.playbook == "migrate_back" and keys.get("flowstone.registry.listener"):
         yield f"{member.name} serves the schema registry, which Kafka does not have."
+    if overrides := member.found.kafka["way_back"]["overrides"]:
+        yield (
+            f"On {member.name}, a script or a variable gave Kafka --override for {', '.join(overrides)}, and Flowstone has another value. "
+            "Remove that first, because a shorter retention deletes records."
+        )
 
 
 def plan(cluster: Cluster, member: Member) -> dict[str, Any]:

@@ -23,7 +23,7 @@ FILES = ("server.properties", "secrets.properties", "users.properties", "node.pe
 def survey(asked: Mapping[str, Any]) -> dict[str, Any]:
     """`asked` has the options of library/flowstone_survey.py."""
     with kafka.switch_lock(must_exist=True):
-        of_kafka, kafka_text = kafka_state(asked["kafka_unit"], asked["kafka_config"])
+        of_kafka, kafka_text = kafka_state(asked["kafka_unit"], asked["kafka_config"], asked["is_going_back"])
     text = kafka_text or host.read(CONFIG)
     keys = properties.parse(text)
     config = NodeConfig(keys)
@@ -76,12 +76,13 @@ def software() -> dict[str, bool]:
     }
 
 
-def kafka_state(unit: str, file: str) -> tuple[dict[str, Any], str]:
+def kafka_state(unit: str, file: str, is_going_back: bool) -> tuple[dict[str, Any], str]:
     """How far the host is migrated, and the file of a Kafka that runs."""
     noted = kafka.record()
     unit = unit or noted.get("unit", "")
     state = {"runs": kafka.runs(unit), "is_prepared": bool(noted), "is_replaced": kafka.REPLACED.exists(), "problem": ""}
     state["is_done"] = host.read(kafka.REPLACED) == kafka.DONE and not state["runs"]
+    state["way_back"] = kafka.way_back(noted) if noted and is_going_back and not state["runs"] else {"problems": [], "overrides": []}
     if not state["runs"]:
         if noted and not state["is_replaced"] and host.checksum(noted["file"]) != noted["sum"]:
             state["problem"] = f"{noted['file']} has changed, and {unit} does not run. Start it."
