@@ -169,7 +169,7 @@ class TestASecuredCluster:
         keystores = "cksum </etc/kafka/keystore.jks"
         old = fleet.each(keystores)
         fleet.write(before + "    flowstone_files: {/etc/kafka/keystore.jks: '{{ inventory_hostname }}.p12'}\n")
-        assert "/etc/kafka/keystore.jks" in fleet.failure("configure").split("Refuse an invalid configuration")[1]
+        assert "ssl.keystore.location: the password is wrong" in fleet.failure("configure").split("Refuse an invalid configuration")[1]
         assert fleet.each(keystores) == old
 
         fleet.write(fleet.inventory + "    flowstone_host_config: {ssl.keystore.type: PKCS12, ssl.keystore.password: hunter2-new}\n")
