@@ -59,13 +59,14 @@ pub struct Agreed {
 
 impl Agreed {
     /// The partitions in which the group has moved in the source. There, the target's offset follows in both directions.
+    /// Without an entry, as after a mirror of 0.4.0, nothing shows a move.
     pub fn moved(&self, group: &str, translated: &Translated) -> BTreeSet<Name> {
         let has_moved = |(topic, index): &Name, offset: i64| {
             let Some(origin) = self.origins.get(topic) else { return false };
             let place = |topic: &String| (group.to_owned(), (topic.clone(), *index));
             let own = self.own.get(&place(topic)).filter(|it| it.0 == origin.promotion);
             let given = self.opposite.get(&place(&origin.name)).filter(|_| origin.is_back);
-            own.or(given).map_or(!origin.is_back, |it| it.1 != offset)
+            own.or(given).is_some_and(|it| it.1 != offset)
         };
         // An offset that is cut to the shared records is no reset.
         let whole = translated.offsets.iter().filter(|(_, (from, to))| *from == to.offset);
@@ -84,12 +85,38 @@ impl Agreed {
         }
     }
 
-    /// Forgets the groups that the source no longer has.
-    pub fn keep_only(&mut self, groups: &BTreeSet<String>) {
+    /// The groups with entries for the copied topics that are not among these.
+    fn groups_besides(&self, listed: &BTreeSet<String>) -> BTreeSet<String> {
+        let places = self.own.keys().filter(|(_, (topic, _))| self.origins.contains_key(topic));
+        places.map(|it| &it.0).filter(|group| !listed.contains(*group)).cloned().collect()
+    }
+
+    fn forget(&mut self, groups: &BTreeSet<String>) {
         let is_gone = |(group, (topic, _)): &Place, _: &mut Entry| {
-            self.origins.contains_key(topic) && !groups.contains(group)
+            self.origins.contains_key(topic) && groups.contains(group)
         };
         self.unstored.extend(self.own.extract_if(.., is_gone).map(|it| it.0));
+    }
+
+    /// Forgets the groups that neither cluster has. A group that only the target has keeps its entries, because the source may
+    /// get that group again with lower offsets.
+    pub async fn forget_deleted(
+        &mut self,
+        in_source: &BTreeSet<String>,
+        target: &mut Cluster<impl Network>,
+    ) -> Result<(), Error> {
+        let mut gone = self.groups_besides(in_source);
+        if gone.is_empty() {
+            return Ok(());
+        }
+        target.refresh(Some(&[])).await?;
+        for broker in target.brokers.keys().copied().collect::<Vec<_>>() {
+            for group in target.groups_of(broker).await? {
+                gone.remove(&group.name);
+            }
+        }
+        self.forget(&gone);
+        Ok(())
     }
 }
 
@@ -179,7 +206,7 @@ mod tests {
     fn only_a_change_in_the_source_takes_a_group_back() {
         let moves = |agreed: &Agreed| [35, 17].map(|it| !agreed.moved("g", &at(it)).is_empty());
         let mut away = after_promotion(0, Agreed::default());
-        assert_eq!(moves(&away), [true, true], "a new group follows its source");
+        assert_eq!(moves(&away), [false, false], "it may have run in the target");
         away.note("g", &at(35));
         assert_eq!(moves(&away), [false, true]);
         let mut back = after_promotion(1, Agreed::default());
@@ -197,9 +224,9 @@ mod tests {
         let mut agreed = after_promotion(0, Agreed::default());
         agreed.note("g", &at(35));
         agreed.unstored.clear();
-        agreed.keep_only(&["g".to_owned()].into());
+        agreed.forget(&agreed.groups_besides(&["g".to_owned()].into()));
         assert_eq!((agreed.own.len(), agreed.unstored.len()), (1, 0));
-        agreed.keep_only(&BTreeSet::new());
+        agreed.forget(&agreed.groups_besides(&BTreeSet::new()));
         assert_eq!((agreed.own.len(), agreed.unstored.len()), (0, 1));
     }
 }

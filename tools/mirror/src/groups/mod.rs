@@ -35,6 +35,8 @@ const QUIET_GROUPS_AT_ONCE: usize = 10;
 /// A group takes up to four round trips to the target. So many groups are divided among several clients.
 const CLIENTS_MAX: usize = 16;
 const GROUPS_PER_CLIENT_MIN: usize = 16;
+/// How often the target is asked whether it still has the groups that the source has deleted.
+const FORGET_EVERY: Duration = Duration::from_mins(10);
 
 /// One group of the source.
 #[derive(Clone, PartialEq, Eq)]
@@ -53,6 +55,7 @@ impl<N: Network + Clone> Flow<N> {
         let mut last: BTreeMap<String, (Translated, bool)> = BTreeMap::new();
         let mut turn = 0;
         let mut agreed = Agreed::default();
+        let mut forget_at = self.now();
         let mut recorder = self.clients().1;
         let rewinds = self.config.mode == Mode::Exact && self.config.every.group_offsets.is_some();
         self.change(|state| state.groups_synced = Some(self.host.wall_clock()));
@@ -68,8 +71,11 @@ impl<N: Network + Clone> Flow<N> {
                     "the offsets that were copied before are not known: {error}"
                 ));
             }
-            if failure.is_none() {
-                agreed.keep_only(&listed);
+            if failure.is_none() && self.now() >= forget_at {
+                forget_at = self.now().after(FORGET_EVERY);
+                if let Err(error) = Box::pin(agreed.forget_deleted(&listed, &mut recorder)).await {
+                    self.warn(format_args!("the groups of the target are not known: {error}"));
+                }
             }
             let before = std::mem::take(&mut last);
             let mut due = Vec::new();

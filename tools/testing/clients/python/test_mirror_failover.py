@@ -546,6 +546,46 @@ def test_a_group_goes_back_only_if_it_has_moved_in_the_source(sites: Sites, new_
     assert [committed(a, group, name) for group in (name, stayed)] == [1, 4]
 
 
+def test_a_group_whose_copied_offset_is_not_recorded_keeps_a_higher_one(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    """A mirror of 0.4.0 records no offsets."""
+    (a, b), mirror, witness = sites, new_mirror(IDENTITY), f"{name}-witness"
+    a.cli(f"topics create {name}")
+    a.write(name, "one", "two", "three")
+    catch_up(mirror)
+    committed(a, name, name, 1)
+    committed(b, name, name, 3)
+    assert "keeps its offset 3 instead of 1" in mirror.fails("promote --to b --all --dry-run", 0)
+    mirror.start()
+    for offset in (1, 2):
+        committed(a, witness, name, offset)
+        eventually(lambda offset=offset: committed(b, witness, name) == offset)
+    assert committed(b, name, name) == 3
+
+
+def test_a_group_that_is_deleted_and_set_again_goes_back_after_a_failover(sites: Sites, new_mirror: NewMirror, name: str) -> None:
+    (a, b), witness = sites, f"{name}-witness"
+    a.cli(f"topics create {name}")
+    a.write(name, "one", "two", "three")
+    mirror = catch_up(new_mirror(IDENTITY))
+    mirror.rows("promote --to b --all")
+    mirror.rows("return --to a --all")
+    mirror.start()
+    committed(b, name, name, 3)
+    for offset in (1, 2):
+        committed(b, witness, name, offset)
+        eventually(lambda offset=offset: committed(a, witness, name) == offset)
+    mirror.stop()
+    b.cli(f"groups delete {name}")
+    mirror.start()
+    committed(b, witness, name, 3)
+    eventually(lambda: committed(a, witness, name) == 3)
+    assert committed(a, name, name) == 3
+    mirror.stop()
+    committed(b, name, name, 1)
+    mirror.rows("promote --to a --all")
+    assert committed(a, name, name) == 1
+
+
 def test_a_deny_that_the_source_lifts_is_lifted_in_the_copy(sites: Sites, new_mirror: NewMirror, name: str) -> None:
     (a, b), mirror, topic = sites, new_mirror(IDENTITY), f"{name}-pay"
     a.cli(f"topics create {topic}")
