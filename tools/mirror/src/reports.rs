@@ -28,6 +28,8 @@ const STOP_BYTES: usize = 16;
 const SEE_LOG: &str = "the mirror's log has the reason";
 /// The partition of a stop that is about a topic: the target refuses its creation, its new partitions or its configs.
 const WHOLE_TOPIC: i32 = -1;
+/// The same for a topic that waits for `mirror return`. The process reports this stop until it has noticed the return.
+const UNTIL_RETURN: i32 = -2;
 /// A coordinator tells no metadata during a rebalance, which takes one heartbeat.
 const STABLE_WITHIN: Duration = Duration::from_secs(2);
 /// No command waits longer for the reports, or for the cluster id of a source that may be lost.
@@ -43,8 +45,10 @@ impl<N: Network + Clone> Flow<N> {
             let why = if partition.topic.rule.is_some() { "" } else { why };
             Some((name.clone(), why.to_owned()))
         });
-        let refused = state.refused_topics.iter();
-        let refused = refused.map(|(topic, why)| ((topic.clone(), WHOLE_TOPIC), why.clone()));
+        let refused = state.refused_topics.iter().map(|(topic, it)| {
+            let index = if it.awaits_return { UNTIL_RETURN } else { WHOLE_TOPIC };
+            ((topic.clone(), index), it.why.clone())
+        });
         let (stopped, unlisted) = listed(stops.chain(refused));
         let flow = self.config.to_report();
         json!({ "source": source_id, "flow": flow, "stopped": stopped, "unlisted": unlisted })
@@ -80,7 +84,9 @@ impl<N: Network + Clone> Flow<N> {
         let mut unshown = Vec::new();
         for (topic, partitions) in topics.iter().zip(partitions) {
             let name = &topic.source.name;
-            let refusal = stops.remove(&(name.clone(), WHOLE_TOPIC));
+            let wait =
+                stops.remove(&(name.clone(), UNTIL_RETURN)).filter(|_| topic.awaits_return());
+            let refusal = stops.remove(&(name.clone(), WHOLE_TOPIC)).or(wait);
             let copied = topic.target.as_ref().map_or(0, |it| it.partitions.len());
             for it in partitions.iter_mut().filter(|it| it.problem.is_none()) {
                 let missing = refusal.clone().filter(|_| it.index as usize >= copied);

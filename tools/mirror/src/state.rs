@@ -23,6 +23,13 @@ pub type Shared = Rc<RefCell<Partition>>;
 /// What an operator can do with a mirror topic that cannot follow its source.
 pub const ADVICE: &str = "Keep the target's topic if you need its records, because it may have their only copy. `flowstone mirror promote --force` makes a mirror topic writable. If you delete it, the mirror copies the source's topic again";
 
+/// Why a selected topic is not copied.
+pub struct Refusal {
+    pub why: String,
+    /// `mirror return` ends it.
+    pub awaits_return: bool,
+}
+
 #[derive(Default)]
 pub struct State {
     /// The topics of which this process has partitions, by their names in the source.
@@ -34,7 +41,7 @@ pub struct State {
     /// The addresses of the source's brokers and of the target's.
     pub addresses: [BTreeMap<i32, String>; 2],
     /// Why selected topics are not copied.
-    pub refused_topics: BTreeMap<String, String>,
+    pub refused_topics: BTreeMap<String, Refusal>,
     /// The configs that were logged as different, by the name of the topic in the target.
     pub differences: BTreeMap<String, Vec<String>>,
     /// The partitions that wait for a comparison before they pass missing offsets.

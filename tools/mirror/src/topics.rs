@@ -18,7 +18,7 @@ use crate::config::Mode;
 use crate::flow::{Clients, Flow, RETRY_AFTER, STOPPED_FOR};
 use crate::mark::Mark;
 use crate::reader::Reader;
-use crate::state::{Leaders, Partition, State};
+use crate::state::{Leaders, Partition, Refusal, State};
 use crate::survey::{Step, Surveyed, configs_of};
 use crate::tasks::{Tasks, race};
 use crate::topic_configs::{Decision, Following, Refused, decide};
@@ -117,10 +117,10 @@ impl<N: Network + Clone> Flow<N> {
                 }
                 Err(error) => error.to_string(),
             };
-            if self.state.borrow().refused_topics.get(name) != Some(&why) {
+            if self.state.borrow().refused_topics.get(name).is_none_or(|it| it.why != why) {
                 self.log(format_args!("error: topic {name}: {why}"));
             }
-            refused.insert(name.clone(), why);
+            refused.insert(name.clone(), Refusal { why, awaits_return: topic.awaits_return() });
         }
         self.change(|state| state.refused_topics = refused);
     }
