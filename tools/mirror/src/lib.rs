@@ -74,6 +74,7 @@ pub use failback::{Forks, ReturnPlan};
 pub use flow::{Clients, Flow, Host};
 pub use lag::metrics;
 pub use lane::batches::{Chunk, Fetched};
+pub use mark::has_passed_field_rule;
 pub use names::{HEARTBEATS, fork_topic};
 pub use promotion::{Promoted, Promotion};
 pub use records::Progress;

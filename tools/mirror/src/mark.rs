@@ -179,6 +179,12 @@ impl fmt::Display for Mark {
     }
 }
 
+/// Whether a field rule may have changed or dropped records of the mirror topic with these own configs.
+pub fn has_passed_field_rule(own: &Configs) -> bool {
+    let (_, mark) = Mark::of(own);
+    mark.is_protected || !mark.rule.is_empty()
+}
+
 /// The value of [`Mark::base_configs`] for a topic with these own configs. Some configs are never copied, and may be long.
 pub fn base_of(mut own: Configs) -> Configs {
     let stays = |key: &str| key.starts_with("flowstone.") || key.ends_with(".throttled.replicas");

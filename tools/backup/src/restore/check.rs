@@ -60,7 +60,7 @@ impl<'a, N: Network> Target<'a, N> {
         let manifest = self.manifest;
         let mut plans = Vec::new();
         let mut existing = Vec::new();
-        let mut skipped = Vec::new();
+        let mut skipped: Vec<&Topic> = Vec::new();
         for generation in chosen {
             let name = options.new_name.as_ref().unwrap_or(&manifest.topics[&generation].name);
             if let Some(plan) = self.plan(generation, name).await? {
@@ -70,7 +70,15 @@ impl<'a, N: Network> Target<'a, N> {
             existing.push(name.as_str());
             skipped.extend(Some(&manifest.topics[&generation]).filter(|it| it.name == *name));
         }
-        if existing.contains(&SCHEMAS) {
+        let has_other_schemas = match skipped.iter().find(|it| it.name == SCHEMAS) {
+            Some(schemas) => {
+                // The metadata has the cluster's id.
+                self.retry(async |cluster| cluster.refresh(Some(&[])).await).await?;
+                !self.has_same_offsets(schemas).await.unwrap_or(false)
+            }
+            None => existing.contains(&SCHEMAS),
+        };
+        if has_other_schemas {
             self.host.warn(format!(
                 "this cluster already has {SCHEMAS}. Unless that topic is the backup's original, its ids name other schemas, and consumers would misread the restored records. To restore the schemas, stop the producers, set its config {REGISTRY_OWNER}=false, and delete it"
             ));

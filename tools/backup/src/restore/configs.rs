@@ -1,6 +1,7 @@
 //! The configs of a restored topic, from the source's effective values and the target's defaults.
 
 use flowstone_audit::utc;
+use flowstone_client::TopicConfigs;
 use flowstone_client::topic_configs::{Fitted, fit};
 use flowstone_types::Timestamp;
 
@@ -60,6 +61,16 @@ pub fn restored_configs(topic: &Topic, target: &Configs, overrides: &Configs, no
     let raised = raised_limits(topic, &effective, overrides, now);
     configs.extend(raised.configs);
     Fitted { configs, warnings: [warnings, unfit, raised.warnings].concat() }
+}
+
+/// The configs to set, so that a topic with the `present` configs is like the backup's topic again.
+pub(super) fn lacking_configs(topic: &Topic, present: &TopicConfigs) -> Configs {
+    let mut wanted = topic.defaults.clone();
+    wanted.retain(|key, value| present.effective.get(key).is_some_and(|it| it != value));
+    wanted.extend(topic.configs.clone());
+    wanted.retain(|key, value| present.own.get(key) != Some(value));
+    wanted.retain(|key, _| !NOT_RESTORED.iter().any(|it| key.starts_with(it)));
+    wanted
 }
 
 /// The operator's overrides, and the policy of the time `until` if the topic has become a compacted one since.

@@ -1,4 +1,5 @@
-//! The groups of the topics that a rebuilt cluster has got from a tiered store or from a mirror. Their records stay as they are.
+//! The topics that a rebuilt cluster has got from a tiered store or from a mirror. Their groups get the offsets that they lack.
+//! Their records and configs stay as they are, because those may be newer. The operator is told what only the backup has.
 //!
 //! Invariant: no group gets an offset beyond the records that the topic shares with the backup, or loses an offset that it has.
 
@@ -7,11 +8,13 @@ use std::collections::BTreeMap;
 use flowstone_client::mirror::{names_cluster, state_of};
 use flowstone_client::{Committed, Error, GroupOffsets, Lineage, Network};
 use flowstone_config::TopicTiering;
+use flowstone_mirror::has_passed_field_rule;
 use flowstone_plan::{Difference, TopicState, differences};
 use flowstone_wire::ErrorCode;
 
 use super::Target;
-use crate::{CommandError, Topic};
+use super::configs::lacking_configs;
+use crate::{CommandError, Entry, Topic, abridged};
 
 /// The offsets to commit, by group.
 #[derive(Default)]
@@ -45,6 +48,7 @@ impl<N: Network> Target<'_, N> {
             if !self.has_same_offsets(topic).await? {
                 continue;
             }
+            self.name_differences(topic).await?;
             let ends = self.shared_ends(topic).await?;
             for (group, offsets) in topic.groups.iter().filter(|_| !self.options.no_groups) {
                 let present = self.offsets_of(group).await?;
@@ -73,7 +77,7 @@ impl<N: Network> Target<'_, N> {
     }
 
     /// Whether the cluster's topic of this name has come from the original's tiered store, or returns from the original's copy.
-    async fn has_same_offsets(&mut self, topic: &Topic) -> Result<bool, Error> {
+    pub(super) async fn has_same_offsets(&mut self, topic: &Topic) -> Result<bool, Error> {
         let name = &topic.name;
         let configs = self.retry(async |cluster| cluster.topic_config(name).await).await?;
         let (state, source) = state_of(&configs.own);
@@ -81,6 +85,72 @@ impl<N: Network> Target<'_, N> {
             return Ok(true);
         }
         Ok(TopicTiering::is_set(&topic.configs) && self.has_original(topic, name).await?)
+    }
+
+    /// Names the configs and the older records that only the backup has, each with its remedy.
+    async fn name_differences(&mut self, topic: &Topic) -> Result<(), Error> {
+        let name = &topic.name;
+        let configs = self.retry(async |cluster| cluster.topic_config(name).await).await?;
+        let (state, source) = state_of(&configs.own);
+        let is_mirrored = !state.is_writable() && names_cluster(source);
+        let when = if is_mirrored { "After the failback, run" } else { "Run" };
+        for (key, value) in lacking_configs(topic, &configs) {
+            // Only a list has spaces, and needs none.
+            let value = value.replace(' ', "");
+            self.host.warn(format!(
+                "{name} lacks a config of the backup. {when} `flowstone configs set --topic {name} {key}={value}`"
+            ));
+        }
+        // The deletion of a tiered topic would delete its records in the store.
+        let remedy = if is_mirrored && !TopicTiering::is_set(&configs.own) {
+            format!(
+                "To get the backup's records, delete {name} in this cluster before the failback, run this command again, and then `flowstone mirror return` for {name}"
+            )
+        } else {
+            "--as restores the backup's records into another topic".to_owned()
+        };
+        if has_passed_field_rule(&configs.own) {
+            self.host.warn(format!(
+                "{name} has the records of a copy with a field rule, so fields may be masked, encrypted or missing. {remedy}"
+            ));
+        }
+        // Compaction alone removes only records that later ones have replaced.
+        if configs.effective.get("cleanup.policy").is_none_or(|it| it.contains("delete")) {
+            for loss in self.lacking_starts(topic).await? {
+                self.host.warn(format!("{loss}. {remedy}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// A sentence for each partition that begins later than the original did. It names the groups that had not read that far.
+    async fn lacking_starts(&mut self, topic: &Topic) -> Result<Vec<String>, Error> {
+        let name = &topic.name;
+        let ends = self.end_offsets(name).await?;
+        let indices: Vec<i32> = ends.keys().copied().collect();
+        // The log of a mirror topic starts at 0, wherever its source starts. The timestamp 0 finds its first record.
+        let starts = self.retry(async |cluster| cluster.offsets(name, &indices, 0).await).await?;
+        let mut sentences = Vec::new();
+        for (index, end) in ends {
+            let start = starts.get(&index).copied().filter(|it| *it >= 0).unwrap_or(end);
+            let Some(partition) = topic.partitions.get(index as usize) else { continue };
+            let all = Entry::sum(&partition.entries).unwrap_or_default();
+            let first = all.from.max(partition.source_start.unwrap_or(0));
+            let last = start.min(all.end) - 1;
+            if first > last {
+                continue;
+            }
+            let groups = topic.groups.iter();
+            let behind = groups.filter(|it| it.1.get(&index).is_some_and(|it| it.offset <= last));
+            let behind: Vec<String> = behind.map(|it| it.0.clone()).collect();
+            let lack = format!("{name}-{index} lacks the backup's offsets {first} to {last}");
+            sentences.push(if behind.is_empty() {
+                lack
+            } else {
+                format!("{lack}, which these groups had not read to the end: {}", abridged(&behind))
+            });
+        }
+        Ok(sentences)
     }
 
     /// The offset in each partition from which the topic may have other records than the backup. Those records are newer than

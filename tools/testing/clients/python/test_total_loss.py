@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -10,6 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from confluent_kafka.admin import AdminClient
 from harness import logins, transactions
 from harness.cluster import CLUSTER_ID
 from harness.command import PATIENT, Command
@@ -19,7 +21,7 @@ from harness.places import free_port
 from harness.secured import is_kafka
 from harness.site import Site
 from harness.tiered import Directory
-from harness.until import eventually
+from harness.until import HANG_SECONDS, eventually
 
 pytestmark = [pytest.mark.whole, pytest.mark.skipif(is_kafka(), reason="the procedure is Flowstone's")]
 SETTINGS = {
@@ -117,7 +119,7 @@ class Plant(Cluster):
     def refusals(self) -> int:
         return self.backup.with_suffix(".log").read_text().count("Use another location")
 
-    def new_mirror(self) -> tuple[Cluster, Mirror]:
+    def new_mirror(self, further: dict[str, str] | None = None) -> tuple[Cluster, Mirror]:
         cloud = Cluster(self.site.folder.with_name("cloud"))
         self.stack.callback(cloud.site.close)
         cloud.start(self.cli.run("random-uuid").stdout.strip())
@@ -125,7 +127,7 @@ class Plant(Cluster):
         keys |= {f"{work}.interval.seconds": "1" for work in ("sync.group.offsets", "sync.topic.acls", "refresh.topics")}
         keys["replication.policy.class"] = "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"
         clusters = {"plant": {"bootstrap.servers": self.host.bootstrap}, "cloud": {"bootstrap.servers": cloud.host.bootstrap}}
-        mirror = Mirror(self.site.folder / "mirror.properties", clusters, keys)
+        mirror = Mirror(self.site.folder / "mirror.properties", clusters, keys | (further or {}))
         self.stack.callback(mirror.stop, signal.SIGKILL)
         mirror.start()
         eventually(lambda: mirror.has_caught_up() and cloud.acls("--topic history") == READERS)
@@ -176,7 +178,9 @@ def test_the_procedure_brings_everything_back(plant: Plant, has_second_site: boo
     if has_second_site:
         assert "forked" not in operator.run(copy_back)
         eventually(lambda: mirror.has_caught_up() and len(mirror.status("--to plant")) == 3 and committed(host, "billing", "orders") == 4)
-    operator.run(restore)
+    said = operator.run(restore)
+    assert "already has _schemas" not in said
+    assert "orders lacks" not in said
     if has_second_site:
         operator.run(fail_back)
         eventually(mirror.has_caught_up)
@@ -190,6 +194,46 @@ def test_the_procedure_brings_everything_back(plant: Plant, has_second_site: boo
         assert plant.read_as("clerk", topic).stdout.splitlines() == [*values, "new"]
     for topic in ("history", "orders"):
         assert "TOPIC_AUTHORIZATION_FAILED" in plant.read_as("intern", topic).stderr
+
+
+@pytest.mark.filterwarnings("ignore:list_groups")  # Only that call shows the metadata of members.
+def test_the_restore_names_what_the_second_site_lacks_and_its_remedy_works(plant: Plant) -> None:
+    host, restore = plant.host, f"backup restore {plant.backup} --all --skip-existing --yes"
+    cards = [f'{{"card":"411{number}"}}' for number in range(3)]
+    configs = {"flowstone.durability": "written", "unclean.leader.election.enable": "true"}
+    for key, value in configs.items():
+        plant.cli(f"configs set --topic orders {key}={value}")
+    produce(host, "orders", cards, {"batch.num.messages": 1})
+    committed(host, "billing", "orders", 1)
+    rule = {"topics": "orders", "format": "json", "keep": "*", "mask": "card"}
+    cloud, mirror = plant.new_mirror({"topics": "history, orders"} | {f"plant->cloud.protect.r.{key}": value for key, value in rule.items()})
+    plant.cli.fails(f"backup run {plant.backup} --once", 0)
+    host.lose_disk()
+    mirror.rows("promote --to cloud --all --force")
+    cloud.cli("topics trim orders --before 2 --yes")
+    produce(cloud.host, "orders", ['{"in":"cloud"}'])
+    plant.start()
+    plant.cli(f"backup restore {plant.backup} --all-acls --yes")
+    # The stopped process keeps the report that it has published before the return.
+    admin = AdminClient({"bootstrap.servers": host.bootstrap})
+    eventually(lambda: any(b"plant no longer has orders" in (it.metadata or b"") for group in admin.list_groups(timeout=HANG_SECONDS) for it in group.members))
+    assert mirror.process
+    mirror.process.send_signal(signal.SIGSTOP)
+    mirror.rows("return --to plant --all --yes")
+    assert "no longer has" not in mirror.fails("status --to plant", 0)
+    mirror.process.send_signal(signal.SIGCONT)
+    eventually(mirror.has_caught_up)
+
+    said = plant.cli.fails(restore, 0)
+    assert "orders has the records of a copy with a field rule" in said
+    assert "orders-0 lacks the backup's offsets 0 to 1, which these groups had not read to the end: billing" in said
+    assert re.findall("`flowstone configs set --topic orders (.*)=(.*)`", said) == list(configs.items())
+    plant.cli("topics delete orders --yes")
+    plant.cli(restore)
+    mirror.rows("return --to plant orders --yes")
+    mirror.rows("promote --to plant --all")
+    assert (plant.read("orders"), committed(host, "billing", "orders")) == ([*cards, '{"in":"cloud"}'], 1)
+    assert configs.items() <= plant.cli("topics describe orders")[0]["configs"].items()
 
 
 @pytest.mark.parametrize("sees_cluster", [False, True])
