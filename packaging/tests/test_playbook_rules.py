@@ -13,7 +13,7 @@ from ssh_hosts import ANSIBLE
 
 sys.path.insert(0, str(ROLE / "module_utils"))
 
-from flowstone import files, guard, inventory, properties
+from flowstone import RefusalError, files, guard, inventory, migration, properties, survey
 from flowstone.cluster import Cluster, Member
 
 KNOWN = re.findall(r"^(flowstone_\w+):", (ROLE / "defaults/main.yml").read_text(), re.M)
@@ -25,6 +25,7 @@ EMPTY_HOST = {
     "has_openssl": True,
     "kafka": {"runs": False, "is_prepared": False},
     "login": "",
+    "metrics_password": "",
     "issued": {"ca.pem": 0, "node.pem": 0},
     **{name: {} for name in ("config", "formatted", "sums", "disks")},
     **{name: [] for name in ("unresolved", "files", "started_with")},
@@ -157,6 +158,105 @@ def test_a_listener_is_added_before_the_brokers_use_it(tmp_path):
     cluster = installed(tmp_path, 3, {"listeners": listeners}, after)
     assert list(guard.of_keys(cluster, cluster.members[0])) == []
     assert "n3:9094" in guard.plan(cluster, cluster.members[0])["ports"]
+
+
+YEAR = {"log.retention.hours": 8760}
+
+
+@pytest.mark.parametrize("lost", [[], ["n4"]])
+@pytest.mark.parametrize(
+    ("group", "own", "asked"),
+    [
+        (YEAR, {"flowstone.cpus": "0-7"}, "log.retention.hours"),
+        (YEAR, {"log.retention.hours": ""}, "log.retention.hours"),
+        ({"min.insync.replicas": 3, "a.password": "hunter2"}, {}, "a.password, min.insync.replicas"),
+        (YEAR, YEAR, ""),
+        (YEAR, {"log.retention.hours": 1}, ""),
+        (YEAR, {"log.retention.hours": None}, ""),
+        ({"flowstone.cpus": "0-7", "flowstone.memory.percent": 50, "ssl.keystore.password": "a"}, {}, ""),
+    ],
+)
+def test_an_empty_broker_lacks_a_key_of_all_others_only_on_request(tmp_path, group, own, asked, lost):
+    old = installed(tmp_path, 3, {"config": group, "rack": "a"}, {"config": group, "rack": "a"}).members
+    new = member(4, node_id=4, secrets_dir=str(tmp_path), roles=["broker"], config=own, lost=lost)
+    questions = guard.questions(Cluster("add_node", [*old, new], ANSWER), new)
+    assert [f"n4 would not get {asked} as" in it for it in questions] == [True] * bool(asked)
+
+
+@pytest.mark.parametrize(("own", "is_asked"), [({}, False), ({"log.retention.hours": ""}, True)])
+def test_a_new_broker_of_an_adopted_cluster_has_the_keys_of_the_others(own, is_asked):
+    old = [member(number, adopted(number, OWN_FILE + "log.retention.hours=8760\nbroker.rack=a\n")) for number in (1, 2)]
+    new = member(4, node_id=4, config=own)
+    assert ["log.retention.hours" in it for it in guard.questions(Cluster("add_node", [*old, new], ANSWER), new)] == [True] * is_asked
+
+
+def test_a_lost_node_loses_a_key_of_its_own_file_only_on_request(tmp_path):
+    first, second = installed(tmp_path, 2, {"config": YEAR}, {}).members
+    lost = member(2, vars(second.found) | WITHOUT_DATA, node_id=2, secrets_dir=str(tmp_path), lost=["n2"])
+    assert "n2 would lose log.retention.hours=8760" in "".join(guard.questions(Cluster("install", [first, lost], ANSWER), lost))
+
+
+@pytest.mark.parametrize("is_rendered", [True, False])
+@pytest.mark.parametrize(
+    ("key", "value", "is_asked"),
+    [("log.retention.hours", "", True), ("min.insync.replicas", "", True), ("log.retention.hours", None, False), ("log.retention.ms", "", False)],
+)
+def test_an_empty_text_removes_a_key_only_on_request(tmp_path, key, value, is_asked, is_rendered):
+    found = vars(installed(tmp_path, 3, {"config": YEAR}, {}).members[0].found) | {"is_rendered": is_rendered}
+    node = member(1, found, node_id=1, secrets_dir=str(tmp_path), config=YEAR | {key: value})
+    cluster = Cluster("configure", [node], ANSWER)
+    assert key not in files.next_config(cluster, node).keys
+    assert [f"n1 would lose {key}," in it for it in guard.questions(cluster, node)] == [True] * is_asked
+
+
+def migrated(number, runs_kafka=False, **variables):
+    kafka = {"runs": runs_kafka, "is_prepared": True, "is_done": not runs_kafka, "way_back": {"problems": [], "overrides": []}}
+    return member(number, adopted(number, OWN_FILE + "log.retention.hours=8760\n", kafka=kafka, is_enabled=True), **variables)
+
+
+def test_an_empty_text_removes_a_key_of_kafka_only_on_request():
+    node = migrated(1, runs_kafka=True, config={"log.retention.hours": "", "log.retention.ms": "", "super.users": ""})
+    assert ["n1 would lose log.retention.hours, because" in it for it in migration.questions(Cluster("migrate", [node], {}), node)] == [True]
+
+
+@pytest.mark.parametrize(("fenced", "only", "is_refused"), [("3", [], True), ("2", ["n1"], True), ("2", [], False)])
+def test_the_way_back_does_not_begin_beside_a_broker_that_stays_fenced(fenced, only, is_refused):
+    members = [migrated(number, only=only) for number in (1, 2)]
+    refusals = migration.refusals(Cluster("migrate_back", members, ANSWER | {"fenced": [fenced]}), members[0])
+    assert [f"flowstone cluster decommission {fenced}" in it for it in refusals] == [True] * is_refused
+
+
+def test_configure_tells_how_to_unregister_a_retired_broker():
+    members = [member(number, adopted(number)) for number in (1, 2, 3)]
+    cluster = Cluster("configure", members, ANSWER | {"brokers": ANSWER["brokers"] | {"7": "n7:19092"}, "fenced": ["7"]})
+    assert "flowstone cluster decommission 7" in "".join(guard.refusals(cluster, members[0]))
+
+
+@pytest.mark.parametrize(("password", "is_warned"), [("\ufeffp\u00e4ss\r\n", False), ("new\n", True)])
+def test_another_metrics_password_of_an_adopted_node_is_reported(tmp_path, monkeypatch, password, is_warned):
+    monkeypatch.setattr(survey, "ETC", str(tmp_path))
+    (tmp_path / "secrets.properties").write_text("other=1\nmetrics=p\\u00e4ss\n")
+    (tmp_path / "cluster-id").write_text("id\n")
+    (tmp_path / "prometheus").mkdir()
+    (tmp_path / "prometheus/password").write_bytes(password.encode())
+    checksum = survey.metrics_password({"flowstone.metrics.password": f"${{file:{tmp_path}/secrets.properties:metrics}}"})
+    members = [member(number, adopted(number, metrics_password=checksum), secrets_dir=str(tmp_path)) for number in (1, 2, 3)]
+    assert ["prometheus/password" in it for it in guard.warnings(Cluster("configure", members, ANSWER))] == [True] * is_warned
+    assert survey.metrics_password({"flowstone.metrics.password": "own"}) == ""
+
+
+@pytest.mark.parametrize(("count", "used", "is_refused"), [(3, "REPLICATION", True), (3, "SASL_SSL", False), (1, "REPLICATION", False)])
+def test_a_listener_stays_while_another_broker_uses_it(tmp_path, count, used, is_refused):
+    listeners = [{"name": "replication", "port": 9094, "host": None, "protocol": "SASL_SSL"}]
+    before = {"listeners": listeners, "config": {"inter.broker.listener.name": used}}
+    cluster = installed(tmp_path, count, before, {"config": {"inter.broker.listener.name": "SASL_SSL"}})
+    assert ["still use the listener REPLICATION" in it for it in guard.of_keys(cluster, cluster.members[0])] == [True] * is_refused
+
+
+def test_a_host_whose_survey_has_failed_is_named():
+    members = [member(1, adopted(1)), member(2, {"failed": True, "msg": "Input/output error"}, node_id=2)]
+    with pytest.raises(RefusalError, match=r"n2 .* Input/output error"):
+        guard.refusals(Cluster("configure", members, ANSWER), members[0])
 
 
 def test_a_renamed_host_is_told_its_old_name(tmp_path):

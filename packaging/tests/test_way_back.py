@@ -18,6 +18,7 @@ from flowstone import RefusalError, host, kafka, migration, properties, survey
 def node(tmp_path, monkeypatch):
     """A migrated node. The services in `failing` do not start."""
     node = SimpleNamespace(file=tmp_path / "kafka.properties", running={host.SERVICE}, failing=set(), command="kafka-server-start.sh")
+    node.state = "enabled"
     for name in ("CONFIG", "RECORD", "REPLACED", "UNITS"):
         monkeypatch.setattr(kafka, name, tmp_path / name)
     (tmp_path / "meta.properties").touch()
@@ -29,7 +30,9 @@ def node(tmp_path, monkeypatch):
             node.running.add(words[-1])
         if words[0] == "stop":
             node.running.discard(words[-1])
-        shown = f"LoadState=loaded\nExecStart={{ path=/a ; argv[]={node.command} ; ignore_errors=no ; pid=0 }}\n"
+        if words == ("enable", "kafka.service"):
+            node.state = "enabled"
+        shown = f"LoadState=loaded\nUnitFileState={node.state}\nExecStart={{ path=/a ; argv[]={node.command} ; ignore_errors=no ; pid=0 }}\n"
         return subprocess.CompletedProcess(words, 0, shown, "")
 
     def wait_for(unit, *_):
@@ -60,7 +63,7 @@ def objections():
     """The refusals and the questions of migrate_back."""
     found = SimpleNamespace(kafka=survey.kafka_state("", "", True)[0], is_enabled=True)
     member = SimpleNamespace(name="n1", wanted=SimpleNamespace(only=[]), found=found, formatted={}, is_running=True, now=SimpleNamespace(keys={}))
-    cluster = SimpleNamespace(playbook="migrate_back", unreachable=[], members=[member], with_data=[])
+    cluster = SimpleNamespace(playbook="migrate_back", unreachable=[], members=[member], with_data=[], fenced=[])
     return " ".join(migration.refusals(cluster, member)), " ".join(migration.questions(cluster, member))
 
 
@@ -87,6 +90,14 @@ def test_an_override_of_kafka_must_have_flowstones_value(node, then, now, keys, 
     node.migrate("", keys, command=f"start {then}".split(), overrides={"log.retention.ms": "1"})
     node.command = f"start {then if now is None else now}"
     assert ["log.retention.ms" in it for it in objections()] == [is_refused, is_asked]
+
+
+@pytest.mark.parametrize(("before", "after"), [("disabled", "enabled"), ("generated", "generated")])
+def test_kafka_starts_at_the_next_boot(node, before, after):
+    node.migrate("", "")
+    node.state = before
+    kafka.to_kafka(1)
+    assert node.state == after
 
 
 def test_flowstone_goes_on_if_kafkas_file_is_missing(node):

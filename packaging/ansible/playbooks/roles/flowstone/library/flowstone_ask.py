@@ -27,6 +27,7 @@ def ask(asked: dict[str, Any]) -> dict[str, Any]:
         "leader": str(quorum["leader"]),
         "voters": {str(it["node"]): it["address"] or "" for it in quorum["replicas"] if it["role"] != "observer"},
         "brokers": {str(it["broker"]): f"{it['host']}:{it['port']}" for it in brokers},
+        "fenced": [str(it["broker"]) for it in brokers if it.get("fenced")],
         "users": sorted({it["user"] for it in credentials}),
         "tried": [user for user, works in logins.items() if works is not None],
         "refused": [user for user, works in logins.items() if works is False],

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from types import SimpleNamespace
 from typing import Any
 
+from . import RefusalError
 from .node_config import NodeConfig
 from .secrets_dir import Secrets
 
@@ -23,6 +24,8 @@ class Member:
         self.wanted = SimpleNamespace(**wanted)
         self.found = SimpleNamespace(**found)
         self.is_reached = bool(found)
+        # Why the survey has failed on a host that answers.
+        self.failure: str = (found.get("msg") or "The survey has failed.") if found.get("failed") else ""
         self.is_running: bool = found.get("is_running", False)
         self.formatted: dict[str, dict[str, str]] = found.get("formatted", {})
         # The keys that the host has now.
@@ -52,6 +55,10 @@ class Cluster:
 
     def __init__(self, playbook: str, members: list[Member], answer: Mapping[str, Any]) -> None:
         """`answer` is from library/flowstone_ask.py. It is empty if no broker has answered."""
+        failures = [f"The state of {it.name} cannot be read: {it.failure}" for it in members if it.failure]
+        # `upgrade` judges each host by itself.
+        if failures and playbook != "upgrade":
+            raise RefusalError(" ".join(failures))
         self.playbook = playbook
         self.members = members
         self.reached = [it for it in members if it.is_reached]
@@ -61,6 +68,7 @@ class Cluster:
         # Node ids with their addresses.
         self.voters: dict[str, str] = answer.get("voters", {})
         self.registered: dict[str, str] = {**self.voters, **answer.get("brokers", {})}
+        self.fenced: list[str] = answer.get("fenced", [])
         self.answer = answer
         self.secrets = Secrets(members[0].wanted.secrets_dir)
         self.is_adopted = bool(self.with_data) and not any(it.found.is_rendered for it in self.with_data)

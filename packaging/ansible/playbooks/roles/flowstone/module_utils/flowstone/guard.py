@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterator
+import re
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,10 @@ APPLYING = ("install", "configure", "add_node")
 SHORT_WAIT_SECONDS = 30
 FIXED_KEYS = ("node.id", "broker.id", "process.roles", "log.dirs", "log.dir", "metadata.log.dir")
 FIXED_IF_RENDERED = ("broker.rack", "listeners", "advertised.listeners", "controller.quorum.bootstrap.servers", "controller.quorum.voters")
+# Besides the fixed keys, these describe one host: its hardware, its addresses, its keystores and its state.
+KEYS_OF_A_HOST = re.compile(
+    r"flowstone\.(cpus|shards|io|memory\..*|\w+\.listener)|(.*\.)?ssl\.(keystore|key)\..*|cordoned\.log\.dirs|controller\.quorum\.auto\.join\.enable"
+)
 
 
 def refusals(cluster: Cluster, member: Member) -> list[str]:
@@ -121,6 +126,9 @@ def of_members(cluster: Cluster, member: Member) -> Iterator[str]:
             f"The inventory lacks node {', '.join(unlisted)} of the cluster. Put it back, and run remove_node. "
             "To replace a dead host, give the new host that id, and run install with -e flowstone_lost=NEW_HOST."
         )
+        for node in unlisted:
+            if node in cluster.fenced and node not in cluster.voters:
+                yield f"If the fenced broker {node} is retired, run `flowstone cluster decommission {node}`."
     lost = [it for it in cluster.controllers if it.name in member.wanted.lost]
     if lost and 2 * len(lost) >= len(cluster.controllers):
         yield "The quorum is lost with these controllers. Recover the metadata first, as repair.md in the manual describes."
@@ -199,10 +207,18 @@ def of_keys(cluster: Cluster, member: Member) -> Iterator[str]:
         yield f"flowstone_config cannot have {', '.join(fixed)}. Other variables decide that, such as flowstone_listeners and flowstone_log_dirs."
     if cluster.is_adopted and (wanted.listeners or wanted.node_user != "nodes"):
         yield "flowstone_listeners and flowstone_node_user are for a cluster that install has founded. Set the keys in flowstone_host_config."
-    name = files.next_config(cluster, member).inter_broker_name
+    config = files.next_config(cluster, member)
+    name = config.inter_broker_name
     lacking = [it.name for it in cluster.brokers if it.is_running and name not in it.now.listeners]
     if lacking and "broker" in member.roles:
         yield f"{', '.join(lacking)} has no listener {name} yet. Add the listener with one run of configure, and let the brokers use it with the next."
+    for dropped in sorted(set(member.now.listeners) - set(config.listeners)):
+        using = [it.name for it in cluster.brokers if it is not member and it.is_running and it.now.inter_broker_name == dropped]
+        if using and member.formatted:
+            yield (
+                f"Other brokers still use the listener {dropped}: {', '.join(using)}. "
+                "Change inter.broker.listener.name with one run of configure, and remove the listener with the next."
+            )
     names = {it.host for it in cluster.reached if it.model or not cluster.is_adopted}
     unresolved = [name for name in member.found.unresolved if name in names]
     if unresolved:
@@ -288,10 +304,8 @@ def of_renewal(cluster: Cluster, member: Member) -> Iterator[str]:
 
 def questions(cluster: Cluster, member: Member) -> Iterator[str]:
     """The changes that a slip or an old copy of the secrets could have caused."""
-    if cluster.playbook in APPLYING and member.formatted and not cluster.is_adopted:
-        gone = list(disappearing_keys(cluster, member))
-        if gone:
-            yield f"{member.name} would lose {', '.join(gone)}, which the inventory does not have. A shorter retention deletes records."
+    if cluster.playbook in APPLYING:
+        yield from about_keys(cluster, member)
     if cluster.playbook in (*APPLYING, "renew_certificates") and cluster.uses_secrets:
         for name, source in {"ca.pem": "ca.pem", "node.pem": f"hosts/{member.host}/node.pem"}.items():
             if 0 < cluster.secrets.issued_at(source) < member.found.issued[name] and not is_renewed(cluster, member, source):
@@ -303,6 +317,42 @@ def questions(cluster: Cluster, member: Member) -> Iterator[str]:
             if may_exist and cluster.secrets.password_of_clients(user) in (None, cluster.secrets.password(user)):
                 has = "has" if user in cluster.answer.get("refused", []) else "may have"
                 yield f"The cluster {has} another password for {user} than {cluster.secrets.directory}, which may be an old copy. It would be replaced."
+
+
+def about_keys(cluster: Cluster, member: Member) -> Iterator[str]:
+    """A node must have the keys with which it has run. A broker without data must have those of the brokers whose replicas it gets."""
+    if member.formatted or member.name in member.wanted.lost:
+        gone = [] if cluster.is_adopted else list(disappearing_keys(cluster, member))
+        if gone:
+            yield f"{member.name} would lose {', '.join(gone)}, which the inventory does not have. A shorter retention deletes records."
+        wanted = files.next_config(cluster, member).keys
+        yield from about_emptied_keys(member, [key for key, value in member.now.keys.items() if key in member.found.started_with and wanted.get(key) != value])
+    if not member.formatted and "broker" in member.roles and (lacking := lacking_keys(cluster, member)):
+        yield (
+            f"{member.name} would not get {', '.join(lacking)} as the other brokers do. A shorter retention deletes records. "
+            "A host's own flowstone_config replaces that of the group, and flowstone_host_config adds to it."
+        )
+
+
+def about_emptied_keys(member: Member, changing: Collection[str]) -> Iterator[str]:
+    """Asks about those of these keys that an empty text removes."""
+    emptied = [key for key in member.wanted.emptied if key in changing]
+    if emptied:
+        yield (
+            f"{member.name} would lose {', '.join(emptied)}, because the value in the inventory is empty. "
+            "A shorter retention deletes records. To remove a key, set it to null."
+        )
+
+
+def lacking_keys(cluster: Cluster, member: Member) -> list[str]:
+    """The keys that all brokers with data are to have, and that this one would not get, although nobody has said so."""
+    others = [files.next_config(cluster, it).keys for it in cluster.brokers if it.formatted]
+    if not others:
+        return []
+    wanted = files.next_config(cluster, member).keys
+    decided = set(member.wanted.config) - set(member.wanted.emptied)
+    shared = set(others[0]).intersection(*others) - decided - {*FIXED_KEYS, *FIXED_IF_RENDERED}
+    return sorted(key for key in shared if not KEYS_OF_A_HOST.fullmatch(key) and wanted.get(key) not in [keys[key] for keys in others])
 
 
 def is_renewed(cluster: Cluster, member: Member, name: str) -> bool:
@@ -325,6 +375,26 @@ def disappearing_keys(cluster: Cluster, member: Member) -> Iterator[str]:
 
 def warnings(cluster: Cluster) -> Iterator[str]:
     """What the operator should know before the run goes on."""
+    yield from about_metrics_password(cluster)
+    yield from about_voters(cluster)
+
+
+def about_metrics_password(cluster: Cluster) -> Iterator[str]:
+    """An adopted node keeps its secrets.properties, which may have other secrets too."""
+    if cluster.playbook not in APPLYING or not cluster.is_adopted or not cluster.uses_secrets:
+        return
+    secrets = cluster.secrets
+    checksum = hashlib.sha256(secrets.text("prometheus/password").rstrip("\r\n").encode()).hexdigest()
+    differing = [it.name for it in cluster.reached if it.found.metrics_password not in ("", checksum)]
+    if differing:
+        yield (
+            f"{secrets.directory}/prometheus/password is not applied to {', '.join(differing)}, because an adopted node keeps its secrets.properties. "
+            f"After this run, copy the line `metrics` of {secrets.directory}/hosts/HOST/secrets.properties into that file, and run configure."
+        )
+
+
+def about_voters(cluster: Cluster) -> Iterator[str]:
+    """An even number of voters gains nothing."""
     now = set(cluster.voters)
     if cluster.playbook == "remove_node":
         voters = now - {cluster.member(cluster.members[0].wanted.remove).id}

@@ -79,6 +79,8 @@ def describe(values: Mapping[str, Any], directory: str) -> dict[str, Any]:
     node["listeners"] = [it | {"name": it["name"].upper(), "host": it["host"] or node["host"]} for it in node["listeners"] or []]
     keys = (node["config"] or {}) | (node.pop("host_config") or {})
     node["config"] = {key: text_of(key, value) for key, value in keys.items()}
+    # An unset environment variable gives an empty text too, so that is no decision to remove a key.
+    node["emptied"] = [key for key, value in keys.items() if value == "" and node["config"][key] is None]
     node["wait_seconds"] = seconds(node["wait"] or "")
     return node
 

@@ -315,6 +315,9 @@ def start_kafka(unit: str, seconds: float) -> None:
     """Gives Kafka the node, and waits until it is in sync."""
     config = NodeConfig(properties.parse(host.read(CONFIG)))
     write_conditions(unit, config)
+    # Without REPLACED, a boot no longer starts Flowstone.
+    if host.unit(unit)["UnitFileState"] == "disabled":
+        host.must("systemctl", "enable", unit)
     REPLACED.unlink(missing_ok=True)
     host.flush_names(REPLACED.parent)
     host.must("systemctl", "daemon-reload")

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from .cluster import Cluster, Member
-from .guard import FIXED_KEYS, of_package
+from .guard import FIXED_KEYS, about_emptied_keys, of_package
 
 PLAYBOOKS = ("migrate", "migrate_back")
 
@@ -42,6 +42,7 @@ def refusals(cluster: Cluster, member: Member) -> Iterator[str]:
             yield "The playbook migrate has not replaced a Kafka on this host. Run remove_node for the host first."
         if is_due(cluster, member):
             yield from kafka["way_back"]["problems"]
+            yield from of_fenced(cluster, member)
         return
     if not is_due(cluster, member):
         return
@@ -60,9 +61,20 @@ def refusals(cluster: Cluster, member: Member) -> Iterator[str]:
         yield from of_package(member)
 
 
+def of_fenced(cluster: Cluster, member: Member) -> Iterator[str]:
+    """A broker is back on Kafka once `cluster health` passes, which a fenced broker prevents."""
+    for node in cluster.fenced:
+        is_started = any(it.id == node and is_due(cluster, it) for it in cluster.reached)
+        if not is_started and "broker" in member.roles:
+            yield f"Broker {node} is fenced, so the cluster cannot become healthy. Start it. If it is retired, run `flowstone cluster decommission {node}`."
+
+
 def questions(cluster: Cluster, member: Member) -> Iterator[str]:
-    """What needs steps that the playbooks do not take."""
+    """What may be a slip, or needs steps that the playbooks do not take."""
     keys = member.now.keys
+    if cluster.playbook == "migrate":
+        # super.users only adds.
+        yield from about_emptied_keys(member, [key for key in keys if key != "super.users"])
     if keys.get("remote.log.storage.system.enable", "").lower() == "true":
         step = "`tiered verify --adopt`" if cluster.playbook == "migrate" else "`tiered export`. Without it, Kafka skips the records that Flowstone has tiered"
         yield f"{member.name} has tiered storage. Follow migration.md in the manual first, up to {step}."

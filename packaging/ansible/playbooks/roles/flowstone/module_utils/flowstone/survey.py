@@ -45,6 +45,7 @@ def survey(asked: Mapping[str, Any]) -> dict[str, Any]:
         "started_with": list(keys) if is_running else started_with(config),
         "files": needed_files(keys),
         "login": login(keys),
+        "metrics_password": metrics_password(keys),
         "sums": {name: host.checksum(f"{ETC}/{name}") for name in FILES if os.path.isfile(f"{ETC}/{name}")},
         "issued": {name: issued_at(Path(ETC, name)) for name in ("ca.pem", "node.pem")},
         "unresolved": [name for name in asked["names"] if not resolves(name)],
@@ -126,6 +127,14 @@ def login(keys: Mapping[str, str]) -> str:
     user = re.search(r"users\.properties:([^}]*)}", keys.get("listener.name.controller.scram-sha-512.sasl.jaas.config", ""))
     password = properties.parse(host.read(f"{ETC}/users.properties")).get(user[1]) if user else None
     return hashlib.sha256(f"{user[1]}={password}".encode()).hexdigest() if user and password else ""
+
+
+def metrics_password(keys: Mapping[str, str]) -> str:
+    """The checksum of the metrics' password, if the node reads the line that create-secrets writes."""
+    if not keys.get("flowstone.metrics.password", "").strip().endswith(f":{ETC}/secrets.properties:metrics}}"):
+        return ""
+    password = properties.parse(host.read(f"{ETC}/secrets.properties")).get("metrics")
+    return hashlib.sha256(password.encode()).hexdigest() if password else ""
 
 
 def resolves(name: str) -> bool:
