@@ -119,7 +119,8 @@ pub async fn start_mirror(run: &Run) {
 /// Gives each site its own retention and its own reader of [`HISTORY`]. No failover may change those of the first site.
 pub async fn give_own_configs(run: &Run) {
     let TopicPartition { topic, index } = HISTORY;
-    create_unjudged(run, topic, 1, 2).await;
+    // `wipe-voters` empties the disks of two nodes.
+    create_unjudged(run, topic, 1, 3).await;
     configure(run, topic, &[("retention.ms", "-1")]).await;
     let mut batch = BatchBuilder::new(Offset::ZERO);
     batch.push(Timestamp(wall_clock().0 - MONTH_MS), None, Some(b"old"), &[]);
