@@ -96,6 +96,7 @@ impl<N: Network + Clone> Flow<N> {
             };
             remark.state = placement.name.is_none().then_some("refused");
             remark.is_fault = true;
+            remark.is_selected = is_selected;
         }
         Ok(placement)
     }

@@ -22,13 +22,15 @@ pub struct LeftOut {
     pub state: Option<&'static str>,
     /// Whether the target lacks what the operator has asked for by name.
     pub is_fault: bool,
+    /// Whether `topics` selects it. Only then does a fault stop a failover.
+    pub is_selected: bool,
     why: String,
 }
 
 impl LeftOut {
     /// It has no row in a table, and is no fault. `why` continues a sentence that begins with the name.
     pub(crate) fn remark(name: &str, why: String) -> Self {
-        Self { name: name.to_owned(), state: None, is_fault: false, why }
+        Self { name: name.to_owned(), state: None, is_fault: false, is_selected: true, why }
     }
 }
 
@@ -125,7 +127,13 @@ impl FlowConfig {
             );
             ("named as a copy", is_named && !exists, why)
         };
-        Some(LeftOut { name: name.to_owned(), state: Some(state), is_fault, why })
+        Some(LeftOut {
+            name: name.to_owned(),
+            state: Some(state),
+            is_fault,
+            is_selected: true,
+            why,
+        })
     }
 
     /// An entry of `topics` that matches no topic of the source.
@@ -151,7 +159,7 @@ impl FlowConfig {
                 format!("{} does not list it. Create it, or correct topics", self.source.alias)
             }
         };
-        LeftOut { name, state: Some("missing"), is_fault: true, why }
+        LeftOut { name, state: Some("missing"), is_fault: true, is_selected: true, why }
     }
 
     fn without_match(&self, entry: &str, key: &str) -> LeftOut {

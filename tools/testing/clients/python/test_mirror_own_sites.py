@@ -142,9 +142,11 @@ def test_a_target_with_its_own_registry_is_reported(sites: Sites, new_mirror: Ne
     mirror.start()
     eventually(lambda: mirror.has_logged("copying orders"))
     assert ("_schemas", "mirrored" if not keys else "refused") in [(row["topic"], row["state"]) for row in mirror.status()]
-    for command in ("plan", "status", "promote --all"):
+    for command in ("plan", "status"):
         assert "would decode copied records with wrong schemas" in mirror.fails(command, 1)
     new_mirror(keys | {"b->a.enabled": "false", "topics.exclude": "_schemas, __.*"}).rows("status")
+    is_selected = "topics" not in keys
+    assert "would decode copied records with wrong schemas" in mirror.fails("promote --all", 1 if is_selected else 0)
 
 
 def test_mode_copy_continues_its_own_copy_of_the_schemas(sites: Sites, new_mirror: NewMirror) -> None:

@@ -333,7 +333,7 @@ impl Promote {
         others.iter().filter(is_new).map(not_copied).for_each(note);
         if self.chosen.all {
             for why in flow.left_out(&mut source).await? {
-                ensure!(self.force || !why.is_fault, "{why}");
+                ensure!(self.force || !(why.is_fault && why.is_selected), "{why}");
                 eprintln!("flowstone: {why}");
             }
         }
