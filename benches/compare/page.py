@@ -10,6 +10,7 @@ from html import escape
 from pathlib import Path
 
 import plots
+import released
 import scores
 import search
 from scores import Figure, Json, Result
@@ -266,11 +267,11 @@ def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 def main() -> None:
     try:
-        documents = [json.loads(Path(path).read_text()) for path in sys.argv[1:]]
+        documents = [released.as_current(json.loads(Path(path).read_text())) for path in sys.argv[1:]]
     except (OSError, ValueError) as error:
         sys.exit(f"page.py needs the results.json of each run: {error}")
     if not documents or not all(scores.results_of([document]) for document in documents):
-        sys.exit("Each file must be a results.json with a keyed row, from this version: page.py A/results.json B/results.json > report.html")
+        sys.exit("Each file must be a results.json with a keyed row: page.py A/results.json B/results.json > report.html")
     sys.stdout.buffer.write(render(documents).encode())
 
 

@@ -102,8 +102,8 @@ SATURATED = (Metric("saturated_rate", "records/s at saturation", 0, more_is_bett
 
 WAIT = Metric("wait_l", "x L in the median")
 DRIVES_MS = (0.1, 1, 2)
-# Both brokers with both promises.
-PROMISES = ("flowstone", "flowstone-written", "kafka", "kafka-flush")
+# Both brokers with both promises, and the build of BASELINE=.
+PROMISES = ("flowstone", "baseline", "flowstone-written", "kafka", "kafka-flush")
 STORED = Metric("stored_share", "% of the bandwidth in the segments", 0, more_is_better=True)
 
 ROWS = [
@@ -111,7 +111,7 @@ ROWS = [
         Row(
             name,
             search.title,
-            (*PROMISES, "baseline", "cluster"),
+            (*PROMISES, "cluster"),
             RATE,
             run=search,
             goals=(Goal("baseline", 1, 2), *([] if search.is_omb else [Goal("kafka", 1, 2), Goal("kafka", 3.5, 5, metric="saturated_us")])),
@@ -152,7 +152,7 @@ ROWS = [
         Row(
             f"saturate-{kib}k-{partitions}",
             f"produce as fast as the disk takes it, {kib} KiB batches, {partitions} partitions, 16 connections x {in_flight} in flight",
-            ("flowstone", "kafka"),
+            ("flowstone", "baseline", "kafka"),
             WRITTEN,
             saturated.Produce(kib << 10, in_flight, partitions),
             limits=(Limit(WRITTEN.key, 1.3, 1.1),) if kib == 64 else (),

@@ -16,6 +16,7 @@ import nodes
 import options
 import page
 import pytest
+import released
 import search
 import stream
 import topology
@@ -306,6 +307,14 @@ def test_two_runs_share_a_page_and_their_names_are_only_text():
     assert "4,000 records/s16,000 records/s" in parsed.text
     assert "Brokers on <b>" in parsed.text
     assert "script" not in parsed.tags
+
+
+def test_a_run_of_version_0_4_0_shares_a_page_with_a_new_one():
+    old = released.as_current(json.loads(Path(__file__).with_name("results-0.4.0.json").read_text()))
+    parsed = Parsed(old, document(("flowstone", "Flowstone", [sample(1, 16_000)])))
+    assert "Highest sustained rate, p99 within 50 ms ↑2,000 records/s" in parsed.text
+    assert "Rate at saturation ↑9,000 records/s" in parsed.text
+    assert "16,000 records/s" in parsed.text
 
 
 @pytest.fixture
