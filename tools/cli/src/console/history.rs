@@ -133,6 +133,13 @@ impl History {
         sums.collect()
     }
 
+    /// The newest rate of one topic.
+    pub fn latest(&self, measure: Measure, topic: &Topic) -> Option<f32> {
+        let tracks = self.tracks.lock().expect("no panic");
+        let (_, rate) = tracks.get(&key(topic))?.rates.get(&measure)?.back()?;
+        Some(*rate)
+    }
+
     /// One partition.
     pub fn of_partition(&self, topic: &Topic, index: i32) -> Rates {
         let tracks = self.tracks.lock().expect("no panic");

@@ -38,7 +38,7 @@ pub fn section(view: &mut View<'_>) -> Markup {
     };
     // Records weigh little beside bytes, so they decide only where the bytes are not known.
     let load = |topic: &Topic| {
-        let rates = columns.iter().filter_map(|it| latest(&recent(it.measure, &[topic])));
+        let rates = columns.iter().filter_map(|it| view.history.latest(it.measure, topic));
         rates.sum::<f32>()
     };
     let mut busiest: Vec<_> = topics.iter().map(|topic| (load(topic), *topic)).collect();
@@ -62,7 +62,7 @@ pub fn section(view: &mut View<'_>) -> Markup {
                 @for (_, topic) in busiest {
                     tr {
                         td { a href=(link("topic", &[("name", &topic.name)])) { (topic.name) } }
-                        @for it in columns { td.n { (known(latest(&recent(it.measure, &[topic])), it.text)) } }
+                        @for it in columns { td.n { (known(view.history.latest(it.measure, topic), it.text)) } }
                         td { (chart::line(&recent(Measure::RecordsIn, &[topic]))) }
                     }
                 }
