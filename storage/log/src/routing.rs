@@ -7,17 +7,22 @@
 //! (`overlap.rs`). The journal then saves them the waits for the file system's own log.
 //!
 //! While few bytes wait for the disk, medium writes go to the journal, which has the lowest latency. Under load they take the
-//! preferred route, and now and then the other route for a trial. The route with the shorter wait becomes the preferred one.
+//! preferred route, and now and then the other route for a trial. The route that carries clearly more, or else has the
+//! shorter wait, becomes the preferred one (`routing/score.rs`).
 //!
 //! The wait is the average backlog divided by the throughput (Little's law). A journaled byte counts as half done until it is
 //! in its segment. Otherwise the journal would win every short trial, by leaving work for later.
 //!
 //! A disk has one [`Router`], to which all shards report. Each shard follows it with a [`Routing`].
 
+mod score;
+
 use core::mem::{replace, take};
 use core::time::Duration;
 
 use flowstone_types::Instant;
+
+use score::Score;
 
 /// A *window* is one measurement. Under load, it lasts until this many times the average backlog
 /// has become durable, so that a slow disk is measured reliably too.
@@ -136,8 +141,8 @@ pub struct Router {
     phase: Phase,
     /// The route of medium writes under load.
     preferred: Route,
-    /// The average cost of the preferred route since the load began.
-    cost: Option<u128>,
+    /// The average of the preferred route since the load began.
+    score: Option<Score>,
     pause_windows: u32,
     windows_to_trial: u32,
     window: Window,
@@ -306,7 +311,7 @@ impl Default for Router {
         Self {
             phase: Phase::Quiet,
             preferred: Route::Segments,
-            cost: None,
+            score: None,
             pause_windows: FIRST_PAUSE_WINDOWS,
             windows_to_trial: FIRST_PAUSE_WINDOWS,
             window: Window::default(),
@@ -350,8 +355,7 @@ impl Router {
             self.phase = Phase::Quiet;
             self.long_waits = None;
         } else if u128::from(totals.durable_bytes) >= WINDOW_BACKLOGS_MIN * backlog_bytes {
-            let wait_nanos = totals.backlog_byte_nanos / u128::from(totals.progress().max(1));
-            self.end_loaded_window(self.current().cost(wait_nanos));
+            self.end_loaded_window(Score::of(self.current(), &totals, elapsed));
             self.note_wait(totals, now);
         } else {
             return;
@@ -366,24 +370,24 @@ impl Router {
         self.long_waits = (wait >= LIMITING_WAIT_MIN).then_some((since, wait));
     }
 
-    fn end_loaded_window(&mut self, cost: u128) {
+    fn end_loaded_window(&mut self, score: Score) {
         match self.phase {
-            Phase::Quiet => (self.phase, self.cost) = (Phase::Loaded, None),
+            Phase::Quiet => (self.phase, self.score) = (Phase::Loaded, None),
             Phase::Loaded if self.window.flatters(self.preferred) => {}
             Phase::Loaded => {
-                self.cost = Some(self.cost.map_or(cost, |average| (7 * average + cost) / 8));
+                self.score = Some(self.score.map_or(score, |average| average.averaged_with(score)));
                 self.windows_to_trial -= 1;
                 if self.windows_to_trial == 0 {
                     self.phase = Phase::Trial { windows: 1, wins: 0 };
                 }
             }
-            Phase::Trial { windows, wins } => self.end_trial_window(cost, windows, wins),
+            Phase::Trial { windows, wins } => self.end_trial_window(score, windows, wins),
         }
     }
 
-    fn end_trial_window(&mut self, cost: u128, windows: u32, wins: u32) {
+    fn end_trial_window(&mut self, score: Score, windows: u32, wins: u32) {
         if self.window.shows(self.current()) {
-            let has_won = Some(cost) < self.cost;
+            let has_won = self.score.is_some_and(|preferred| score.beats(preferred));
             if has_won && wins + 1 < TRIAL_WINS {
                 self.phase = Phase::Trial { windows, wins: wins + 1 };
             } else {
@@ -394,7 +398,7 @@ impl Router {
         // A journal that grows will take the writes soon. That time does not count, unless the disk
         // does clearly less work meanwhile.
         let is_growing = self.current() == Route::Journal && self.window.totals.zero_bytes > 0;
-        let is_losing = self.cost.is_some_and(|preferred| 4 * cost > 5 * preferred);
+        let is_losing = self.score.is_some_and(|preferred| score.waits_clearly_longer(preferred));
         if is_growing && is_losing || windows == TRIAL_WINDOWS_MAX {
             self.end_trial(false);
         } else if !is_growing {
@@ -405,7 +409,7 @@ impl Router {
     fn end_trial(&mut self, has_won: bool) {
         if has_won {
             self.preferred = self.preferred.other();
-            self.cost = None;
+            self.score = None;
             self.pause_windows = PAUSE_WINDOWS_MIN;
         } else {
             self.pause_windows = (4 * self.pause_windows).min(PAUSE_WINDOWS_MAX);

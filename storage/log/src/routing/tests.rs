@@ -102,6 +102,22 @@ fn the_journal_does_not_win_by_leaving_the_segments_for_later() {
 }
 
 #[test]
+fn a_route_does_not_win_by_a_shorter_wait_while_it_carries_far_less() {
+    // A request for many partitions waits for its last flush, when most of its batches are durable.
+    let wide_requests = Load { backlog_bytes: MB, ..saturating(25) };
+    let by_journal = Load { backlog_bytes: 2 * MB, ..saturating(45) };
+    assert!(Disk::new().run(600, by_journal, wide_requests) <= 2);
+}
+
+#[test]
+fn at_a_fixed_rate_the_shorter_wait_wins() {
+    let waiting = |backlog_bytes| Load { backlog_bytes, ..saturating(100) };
+    let without_write_back = Load { written_mb_s: 0, ..waiting(600_000) };
+    assert!(Disk::new().run(600, without_write_back, waiting(3 * MB)) <= 2);
+    assert!(Disk::new().run(600, waiting(3 * MB), waiting(MB)) >= 98);
+}
+
+#[test]
 fn a_change_of_the_load_is_noticed_within_half_a_minute() {
     let mut disk = Disk::new();
     disk.run(600, saturating(160), saturating(80));
