@@ -6,6 +6,8 @@
 //! - If its source refuses any reader, a copy never loses its last ACL in a cluster that would then open it to all.
 //! - Nobody gets the right to write to a copy, unless everybody had that right.
 //! - An ACL counts as removed only if this source has had it. A source that has lost its metadata has not.
+//! - The first site may have revoked an ALLOW that its copy still had at the promotion. A topic with the ACLs of a backup does
+//!   not get that ALLOW back. For any other topic it is [`AclSteps::doubtful`], and the return asks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,6 +108,10 @@ pub struct Copying {
     pub scope: Scope,
     /// A field rule is there to give the copy other readers.
     pub is_protected: bool,
+    /// The copy is the topic of the first site, whose producers have left for the source.
+    pub is_first_site: bool,
+    /// That topic has the ACLs of a backup. It may lack any DENY, and may have lost any ALLOW on purpose.
+    pub is_restored: bool,
     /// If the source was promoted in place of the copy: the digests of its ACLs at that time.
     pub at_promotion: Option<BTreeSet<String>>,
     /// The number of that promotion.
@@ -131,6 +137,8 @@ pub struct Copying {
 pub(crate) struct AclSteps {
     pub create: Vec<Rule>,
     pub remove: Vec<Rule>,
+    /// The ALLOWs of `create` that the first site may have revoked before the promotion.
+    pub doubtful: Vec<Rule>,
     /// The new value of [`Copying::copied`].
     pub copied: BTreeSet<String>,
     /// The rules that apply to the copy after the steps.
@@ -184,10 +192,8 @@ impl Copying {
     /// had, until the source has that ACL again.
     pub fn see_lineage(&mut self, now: &Lineage, has_proof: bool) {
         if !has_proof && now.has_lost(&self.lineage) {
-            let is_rule = |it: &&String| {
-                it.strip_prefix(DENY).unwrap_or(it).bytes().all(|it| it.is_ascii_hexdigit())
-            };
-            let had = self.copied.iter().filter(is_rule).chain(self.at_promotion.iter().flatten());
+            let listed = self.copied.iter().filter(|it| is_rule(it));
+            let had = listed.chain(self.at_promotion.iter().flatten());
             let kept: Vec<String> = had.map(|it| [KEPT, it].concat()).collect();
             self.copied.extend(kept);
         }
@@ -197,6 +203,11 @@ impl Copying {
     /// Whether the source keeps ACLs that the copy has lost with its metadata, while the copy was the source.
     pub fn has_lost_given(&self) -> bool {
         self.given.iter().any(|it| it.starts_with(KEPT))
+    }
+
+    /// Whether the steps depend on [`Self::given`].
+    pub fn needs_given(&self) -> bool {
+        self.scope == Scope::Changes || self.is_restored
     }
 
     /// Whether there can be any step, whatever the target has.
@@ -209,11 +220,14 @@ impl Copying {
     pub(crate) fn steps(&self, source: &ClusterAcls, target: &ClusterAcls) -> AclSteps {
         let present = target.access(&self.copy);
         let is_open = present.0.is_empty() && target.is_open != Some(false);
+        // The first ACL refuses all other clients of the copy, so a mere new reader gets none.
+        if is_open && self.needs_given() && !self.was_restricted(source) {
+            return AclSteps::default();
+        }
         if is_open && self.scope == Scope::Changes {
-            // The first ACL refuses all other clients of the copy, so a mere new reader gets none.
-            let all =
-                self.was_restricted(source).then(|| Self { scope: Scope::All, ..self.clone() });
-            return all.map(|it| it.steps(source, target)).unwrap_or_default();
+            // An original that is open to all has revoked nothing. A backup may be older than the first ACL, or newer than the last.
+            let all = Self { scope: Scope::All, is_first_site: self.is_restored, ..self.clone() };
+            return all.steps(source, target);
         }
         let literal: BTreeSet<&Rule> = target.literal(&self.copy).collect();
         let mut wanted = self.copied_rules(source, target);
@@ -267,7 +281,16 @@ impl Copying {
             copied.extend(self.lineage.0.iter().cloned());
         }
         let closes = is_open && target.has_authorizer && !create.is_empty();
-        AclSteps { create, remove, copied, after, closes }
+        let may_be_revoked = |it: &&Rule| {
+            self.is_first_site && it.allows() && !self.is_new(it) && !present.includes(it)
+        };
+        let doubtful = create
+            .iter()
+            .filter(may_be_revoked)
+            .filter(|_| target.has_authorizer)
+            .cloned()
+            .collect();
+        AclSteps { create, remove, doubtful, copied, after, closes }
     }
 
     /// Whether the scope has this rule of the source, for a copy with the `present` rules.
@@ -291,9 +314,12 @@ impl Copying {
         rule.allows() && names.iter().any(|it| self.revoked.contains(it))
     }
 
-    /// Whether the source has got this rule since its promotion. If that is not recorded, only a DENY counts as new.
+    /// Whether the source has got this rule since its promotion. If that is not recorded, each DENY counts as new, and no ALLOW.
+    /// A restored copy gets each DENY too.
     fn is_new(&self, rule: &Rule) -> bool {
-        !self.had(rule).unwrap_or(rule.allows() || *rule == Rule::placeholder())
+        let is_deny = !rule.allows() && *rule != Rule::placeholder();
+        (is_deny && self.is_restored)
+            || !self.had(rule).unwrap_or(!is_deny)
             || self.copied.contains(&self.lapsed_entry(&entry(&reading(rule))))
     }
 
@@ -315,10 +341,13 @@ impl Copying {
         Some(self.at_promotion.as_ref()?.contains(&entry(&reading(rule))))
     }
 
-    /// Whether the source has been closed since its promotion, or has denied another reader.
+    /// Whether the source has been closed since its promotion, or has denied another reader. For a restored copy, it also
+    /// counts that the original had ACLs when the mirror last saw it.
     fn was_restricted(&self, source: &ClusterAcls) -> bool {
         (self.had(&Rule::all_for("User:*")) == Some(true) && source.refuses_readers(&self.source))
             || self.denies(source).iter().any(|it| self.is_new(it))
+            || (self.is_restored
+                && self.given.iter().any(|it| is_rule(it.trim_start_matches(KEPT))))
     }
 
     /// Whether the copy loses this literal rule, which the source does not give it.
@@ -427,6 +456,11 @@ fn reading(rule: &Rule) -> Rule {
 /// How the list of a copy's ACLs names a rule.
 fn entry(rule: &Rule) -> String {
     [if rule.allows() { "" } else { DENY }, &digest(rule)].concat()
+}
+
+/// Whether this text of a list is the result of [`entry`].
+fn is_rule(text: &str) -> bool {
+    text.strip_prefix(DENY).unwrap_or(text).bytes().all(|it| it.is_ascii_hexdigit())
 }
 
 fn own_entry(rule: &Rule) -> String {
@@ -617,6 +651,56 @@ mod tests {
             let it = copying.steps(&open_cluster(source), &open_cluster(""));
             assert_eq!(it.create, rules(create), "{promoted:?} / {source}");
         }
+    }
+
+    #[test]
+    fn a_restored_topic_gets_each_deny_and_only_new_readers() {
+        for (scope, promoted, source, target, create) in [
+            (Scope::Changes, "+anna:read +ops:read", "", "+ops:read", ""),
+            (Scope::Changes, "+anna:read", "", "", ""),
+            (Scope::Changes, "+anna:read", "+new:read", "", "+new:read"),
+            (Scope::Changes, "+*:read -bob:read", "", "+*:read", "-bob:read"),
+            (Scope::Narrowing, "+*:read -bob:read", "+new:read", "+*:read", "-bob:read"),
+        ] {
+            let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
+            let source = format!("{promoted} {source}");
+            let at_promotion = closed(promoted).digests("pay");
+            let copying = Copying { is_restored: true, ..first_site(scope, at_promotion) };
+            let it = copying.steps(&closed(&source), &closed(target));
+            assert_eq!((it.create, it.doubtful), (rules(create), Vec::new()), "{source}");
+        }
+    }
+
+    #[test]
+    fn a_restored_topic_without_acls_stays_open_unless_the_mirror_has_seen_some() {
+        let source = open_cluster("+anna:read");
+        for (scope, given, create, doubtful) in [
+            (Scope::Changes, "", "", ""),
+            (Scope::Narrowing, "", "", ""),
+            (Scope::Changes, "+anna:read", "+anna:read", "+anna:read"),
+            (Scope::Narrowing, "+anna:read", CLOSED, ""),
+        ] {
+            let given = rules(given).iter().map(entry).collect();
+            let copying =
+                Copying { is_restored: true, given, ..first_site(scope, source.digests("pay")) };
+            let it = copying.steps(&source, &open_cluster(""));
+            assert_eq!((it.create, it.doubtful), (rules(create), rules(doubtful)), "{scope:?}");
+        }
+    }
+
+    #[test]
+    fn without_a_backup_each_reader_from_before_the_promotion_is_in_doubt() {
+        const ALL: &str = "+anna:read +ops:read +new:read -bob:read";
+        let at_promotion = open_cluster("+anna:read +ops:read -bob:read").digests("pay");
+        for (is_first_site, doubtful) in [(true, "+anna:read"), (false, "")] {
+            let copying = Copying { is_first_site, ..first_site(Scope::All, at_promotion.clone()) };
+            let it = copying.steps(&open_cluster(ALL), &open_cluster("+ops:all*"));
+            assert_eq!((it.create, it.doubtful), (rules(ALL), rules(doubtful)));
+        }
+    }
+
+    fn first_site(scope: Scope, at_promotion: Option<BTreeSet<String>>) -> Copying {
+        Copying { is_first_site: true, at_promotion, ..pay(scope, BTreeSet::new()) }
     }
 
     #[test]

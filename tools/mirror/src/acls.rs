@@ -22,6 +22,7 @@ use crate::config::Mode;
 use crate::copied_acls::CopiedAcls;
 use crate::flow::{Clients, Flow, RETRY_AFTER, STOPPED_FOR};
 use crate::groups::following;
+use crate::mark::WITH_ACLS;
 use crate::rights::missing_operation;
 use crate::state::{Partition, State};
 use crate::survey::{Step, Surveyed};
@@ -32,10 +33,14 @@ impl Surveyed {
         let is_new = self.step == Step::Create
             || self.is_unrelated()
             || (self.is_rebuilt && self.mode == Mode::Exact)
-            || is_from_store(&self.target_configs.own);
+            || is_from_store(&self.target_configs.own)
+            || self.backup().is_some();
+        let is_restored =
+            self.is_failed_over() && self.backup().is_some_and(|it| it.contains(WITH_ACLS));
         let scope = match (self.is_against_rule(), is_new) {
             (true, true) => Scope::Narrowing,
             (true, false) => return None,
+            (false, true) if is_restored => Scope::Changes,
             (false, false) if self.takes_only_changes() => Scope::Changes,
             (false, _) => Scope::All,
         };
@@ -45,6 +50,8 @@ impl Surveyed {
             copy: self.name.clone(),
             scope,
             is_protected: self.rule.is_some(),
+            is_first_site: self.is_failed_over(),
+            is_restored,
             at_promotion: self.source_mark.promoted_acls.clone().filter(|_| self.is_back),
             promotion: self.source_mark.promotion,
             revoked: self.source_mark.revoked.clone(),
@@ -200,7 +207,7 @@ impl<N: Network + Clone> Flow<N> {
         if self.config.mode == Mode::Exact {
             stored = Box::pin(self.copied_acls(target)).await?;
         }
-        if topics.iter().any(|it| it.scope == Scope::Changes) {
+        if topics.iter().any(Copying::needs_given) {
             Box::pin(self.check_first_site(source, target, &mut topics)).await?;
         }
         let topics = topics.into_iter().map(|it| it.with_list(&stored));
@@ -225,7 +232,8 @@ impl<N: Network + Clone> Flow<N> {
         Ok(topics.into_iter().zip(steps).collect())
     }
 
-    /// Gives all ACLs to the topics that return to a first site which was rebuilt with its old cluster id and its tiered store.
+    /// Reads what the opposite flow has given the sources. Gives all ACLs to the topics that return to a first site which was
+    /// rebuilt with its old cluster id and its tiered store, but without a backup.
     async fn check_first_site(
         &self,
         source: &mut Cluster<N>,
@@ -235,8 +243,11 @@ impl<N: Network + Clone> Flow<N> {
         let mut given = self.copied_acls(source).await?;
         let mut lineage = None;
         target.refresh(None).await?;
-        for topic in topics.iter_mut().filter(|it| it.scope == Scope::Changes) {
+        for topic in topics.iter_mut().filter(|it| it.needs_given()) {
             topic.given = given.remove(&topic.source).unwrap_or_default();
+            if topic.is_restored {
+                continue;
+            }
             let before = Lineage::among(&topic.given);
             if lineage.is_none() && !target.is_proof_of(&before, topic.is_copy_tiered) {
                 lineage = Some(target.lineage().await?);

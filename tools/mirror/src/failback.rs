@@ -64,12 +64,17 @@ impl Surveyed {
         self.step == Step::Copy && self.returns
     }
 
-    /// Names an open transaction of the original in `target`, which prevents its return.
+    /// Names an open transaction of the original in `target`, which prevents its return. A topic that has never taken
+    /// producers gets its markers from the promoted topic.
     pub async fn open_transaction(
         &self,
         target: &mut Cluster<impl Network>,
     ) -> Result<Option<String>, Error> {
-        match self.target.as_ref().filter(|_| !self.is_half_returned()) {
+        match self
+            .target
+            .as_ref()
+            .filter(|_| !self.is_half_returned() && !self.awaits_later_records())
+        {
             Some(original) => open_transaction(target, original).await,
             None => Ok(None),
         }
@@ -82,6 +87,15 @@ impl Surveyed {
         let name = &self.name;
         let last = start - 1;
         Some(format!("{promoted}-{index} has deleted offsets {next} to {last}, which {name} lacks"))
+    }
+
+    /// Names the offsets from `first` on that the original's producers have written, and that come back through a field rule.
+    fn name_protected(&self, index: i32, first: i64) -> Option<String> {
+        let last = self.source_mark.promoted_at(index)? - 1;
+        let name = &self.name;
+        (first <= last && self.is_against_rule()).then(|| format!(
+            "{name}-{index} gets offsets {first} to {last} from a copy with a field rule, so fields may be masked, encrypted or missing"
+        ))
     }
 
     /// Whether the promoted topic's records below `end` can complete those of a compacted original: no rule has changed them.
@@ -174,6 +188,7 @@ impl<N: Network + Clone> Flow<N> {
             }
             let shared = fork.unwrap_or(end);
             plan.gaps.extend(topic.name_gap((index, start), shared));
+            plan.notes.extend(topic.name_protected(index, shared.max(start)));
             if is_compacted(&topic.source_configs) && is_compacted(&topic.target_configs) {
                 if fork > Some(0) && topic.is_protected() {
                     plan.notes.insert(format!(

@@ -13,6 +13,10 @@ use serde_json::json;
 
 use crate::topic_configs::VALIDATION;
 
+/// The beginning of a restored topic's mark, which `flowstone backup restore` writes.
+pub const FROM_BACKUP: &str = "backup:";
+/// A part of that mark if the topic has got the ACLs that its original had.
+pub const WITH_ACLS: &str = ":acls";
 /// Kafka's limit for the value of a config, less some room for the origin and the stage.
 const BYTES_MAX: usize = 32_500;
 const STAGES: [(Stage, &str); 4] = [
@@ -60,6 +64,8 @@ pub struct Mark {
     /// The topic is in the first site: its producers return to it after a failover.
     #[serde(rename = "original")]
     pub is_original: bool,
+    /// From its return to its next promotion: the mark that a restore had given the topic.
+    pub backup: String,
     /// Only 0.3.0 sets it: the digests of the topic's ALLOWs that its promoted copy had lost, or `*` for all.
     pub revoked: BTreeSet<String>,
     /// Its promotion has left the source in use.
@@ -185,6 +191,11 @@ pub fn has_passed_field_rule(own: &Configs) -> bool {
     mark.is_protected || !mark.rule.is_empty()
 }
 
+/// The mark that a restore had given the mirror topic with these own configs, if the topic has returned since.
+pub fn restore_before_return(own: &Configs) -> Option<String> {
+    Some(Mark::of(own).1.backup).filter(|it| !it.is_empty())
+}
+
 /// The value of [`Mark::base_configs`] for a topic with these own configs. Some configs are never copied, and may be long.
 pub fn base_of(mut own: Configs) -> Configs {
     let stays = |key: &str| key.starts_with("flowstone.") || key.ends_with(".throttled.replicas");
@@ -258,6 +269,7 @@ mod tests {
             keeps_more: true,
             is_original: true,
             is_drill: false,
+            backup: String::new(),
             revoked: ["0a".to_owned()].into(),
             is_protected: true,
             rule: "r".to_owned(),

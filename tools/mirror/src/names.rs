@@ -18,6 +18,11 @@ pub fn fork_topic(original: &str) -> String {
     format!("{FORK}{original}.internal")
 }
 
+/// Whether a mirror keeps its own state or a fork in this topic, whatever the separator of its file.
+pub fn is_of_mirror(topic: &str) -> bool {
+    topic.starts_with("mm2") && topic.ends_with("internal")
+}
+
 /// Kafka Streams deletes the records of its repartition topics as soon as it has read them.
 pub fn is_purged(topic: &str) -> bool {
     topic.ends_with("-repartition")
@@ -80,9 +85,7 @@ impl Policy {
 
     /// Whether it is a topic of Kafka or of the mirror itself. These are never copied.
     pub fn is_internal(&self, topic: &str) -> bool {
-        let is_of_mirror = topic.starts_with("mm2")
-            && topic.ends_with(&format!("{}internal", self.internal_separator));
-        is_of_mirror
+        (is_of_mirror(topic) && topic.ends_with(&format!("{}internal", self.internal_separator)))
             || topic.starts_with(FORK)
             || topic.starts_with("__")
             || topic.starts_with('.')

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use flowstone_client::mirror::MirrorState;
-use flowstone_client::{Cluster, Error, Network};
+use flowstone_client::{Acl, Cluster, Error, Network};
 use flowstone_plan::{Access, Difference, Effect, Log, Rule, Subject, TopicState, differences};
 
 use crate::acls::read_acls;
@@ -65,6 +65,24 @@ impl<N: Network + Clone> Flow<N> {
             notes.extend(steps.remove.iter().map(|it| format!("{copy} loses the ACL {it}")));
         }
         notes
+    }
+
+    /// The ALLOWs that a return gives to these topics, although their site may have revoked them before the promotion.
+    pub async fn doubtful_acls(
+        &self,
+        clients: &mut Clients<N>,
+        topics: &[&Surveyed],
+    ) -> Result<Vec<Acl>, Error> {
+        let steps = self.acl_steps(clients, topics.iter().filter_map(|it| it.copying()).collect());
+        let all = match Box::pin(steps).await {
+            // The return then creates no ACL.
+            Err(error) if !error.may_pass() => Vec::new(),
+            all => all?,
+        };
+        let of_topics = all.iter().flat_map(|(topic, steps)| {
+            steps.doubtful.iter().map(|rule| Acl::on(&topic.copy, rule.clone()))
+        });
+        Ok(of_topics.collect())
     }
 
     /// The rules that decide a request in only one of the clusters, once the mirror has changed those of the target.

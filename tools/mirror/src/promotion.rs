@@ -367,6 +367,7 @@ impl<'a, N: Network + Clone> Promotion<'a, N> {
                 base_configs: Some(base_of(configs)),
                 promoted_acls: acls.and_then(|it| it.digests(name)),
                 keeps_more: false,
+                backup: String::new(),
                 is_original: mark.is_original || topic.is_some_and(Surveyed::is_failed_over),
                 is_drill: self.is_drill,
                 is_protected: mark.is_protected

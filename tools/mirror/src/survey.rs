@@ -8,7 +8,7 @@ use flowstone_wire::Uuid;
 
 use crate::config::Mode;
 use crate::flow::Flow;
-use crate::mark::{Mark, Stage};
+use crate::mark::{FROM_BACKUP, Mark, Stage};
 use crate::names::{HEARTBEATS, fork_topic, is_purged};
 use crate::state::ADVICE;
 use crate::topic_configs::{BATCH_LIMIT, has_policy, is_compacted, number};
@@ -170,6 +170,7 @@ impl Surveyed {
             base_configs: self.source_mark.base_configs.clone().filter(|_| self.is_failed_over()),
             keeps_more: self.target_mark.keeps_more,
             is_original: self.is_target_original(),
+            backup: self.backup().unwrap_or_default().to_owned(),
             revoked: self.target_mark.revoked.clone(),
             is_protected: self.returns && self.source_mark.is_protected,
             rule: self.target_mark.rule.clone(),
@@ -201,6 +202,25 @@ impl Surveyed {
         let mark = &self.target_mark;
         let is_new = self.target.is_some() && mark.origin.is_empty() && !self.shares_records();
         self.step == Step::Return && (is_new || mark.is_unrelated)
+    }
+
+    /// Whether the target's topic has the records of a tiered store or a whole backup, and no control record after them. So the
+    /// mirror can add the later records at their offsets.
+    pub(crate) fn awaits_later_records(&self) -> bool {
+        let own = &self.target_configs.own;
+        let (state, text) = state_of(own);
+        is_from_store(own) || (state == MirrorState::Promoting && text.starts_with(FROM_BACKUP))
+    }
+
+    /// If the target's topic was restored in place of the one that the source's topic was a copy of: the mark of that restore.
+    /// Its ACLs and group offsets are those of the backup, which may be older or newer than the source's.
+    pub(crate) fn backup(&self) -> Option<&str> {
+        let mark = &self.target_mark;
+        // A topic that was restored before the mirror has copied it is the original itself. A tiered topic keeps its id.
+        let replaces = mark.origin.starts_with(FROM_BACKUP)
+            && (self.awaits_later_records() || !self.has_original());
+        let text = if replaces { &mark.origin } else { &mark.backup };
+        Some(&**text).filter(|it| !it.is_empty() && self.is_back && self.mode == Mode::Exact)
     }
 
     /// Whether one of the two topics is or was a mirror topic of the other.
@@ -435,7 +455,7 @@ impl<N: Network + Clone> Flow<N> {
             && mark.cluster().is_some_and(|id| topic.identity.starts_with(id))
             && !mark.names(&topic.source);
         let is_own = mark.origin == topic.identity;
-        let is_from_store = is_from_store(&topic.target_configs.own);
+        let awaits_records = topic.awaits_later_records();
         let is_promoted = matches!(state, MirrorState::Promoting | MirrorState::Promoted)
             || matches!(mark.stage, Some(Stage::Closing | Stage::Fenced));
         let refused = |why: &str| Step::Refused(format!("{name} in {target} {why}"));
@@ -460,10 +480,10 @@ impl<N: Network + Clone> Flow<N> {
             (Mode::Exact, _) if returns && !has_mirror_topics => refused(
                 "cannot become a mirror topic, because its cluster has none. Set mode = copy for this flow: the mirror then copies the records that were written after the promotion",
             ),
-            (Mode::Exact, _) if returns && (state.is_writable() || is_fenced || is_from_store) => {
+            (Mode::Exact, _) if returns && (state.is_writable() || is_fenced || awaits_records) => {
                 Step::Return
             }
-            (Mode::Exact, _) if is_from_store => refused(
+            (Mode::Exact, _) if is_from_store(&topic.target_configs.own) => refused(
                 "comes from tiered storage, and waits for the rest of its records. Run `flowstone mirror promote --force` in the other site first, or `flowstone backup restore` in this one",
             ),
             (Mode::Exact, _) if is_abandoned => {
@@ -474,6 +494,9 @@ impl<N: Network + Clone> Flow<N> {
                 "was restored from a backup, or promoted as the copy of another topic, so it may have the only copy of its records. If it is in use in place of the topic in {source}, run `flowstone mirror return`. Otherwise exclude the topic, or delete it in {target} if nobody needs its records"
             )),
             (Mode::Exact, MirrorState::Following) if is_own => Step::Copy,
+            (Mode::Exact, MirrorState::Following) if mark.origin.starts_with(FROM_BACKUP) => {
+                refused("is an unfinished restore. Repeat `flowstone backup restore`")
+            }
             (Mode::Exact, MirrorState::Following) => refused(&format!(
                 "is a mirror of another topic. Perhaps the source's topic was deleted and created again. {ADVICE}"
             )),

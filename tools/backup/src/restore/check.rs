@@ -6,11 +6,12 @@ use flowstone_client::mirror::{
     MirrorState, REGISTRY_OWNER, SCHEMAS, is_from_store, marking, state_of,
 };
 use flowstone_client::{Cluster, Error, Network, NewTopic};
+use flowstone_mirror::{FROM_BACKUP, WITH_ACLS, restore_before_return};
 use flowstone_wire::{ErrorCode, hyphenated};
 
 use super::{
-    GAPS, INCOMPLETE, OFFSETS, RestoredAcls, SOURCE, Target, has_members, overrides_at,
-    restored_configs, unmarked,
+    GAPS, INCOMPLETE, OFFSETS, RestoredAcls, Target, has_members, overrides_at, restored_configs,
+    unmarked,
 };
 use crate::{CommandError, Configs, Topic, abridged};
 
@@ -34,8 +35,10 @@ pub(super) enum Stage {
     Absent(NewTopic, Vec<String>),
     /// The end offset of each partition.
     Begun(BTreeMap<i32, i64>),
+    /// It has its records and group offsets, and is read-only.
     Written,
-    Promoted,
+    /// It is writable, or a mirror continues it.
+    Done,
 }
 
 impl Plan<'_> {
@@ -123,7 +126,9 @@ impl<'a, N: Network> Target<'a, N> {
         let mark = if topic.shortfalls(options.until).is_empty() { "" } else { INCOMPLETE };
         let offsets = self.offsets_to_restore(generation).await;
         let id = &self.manifest.id;
-        let mut source = format!("{SOURCE}{id}:{generation}{end}{OFFSETS}{offsets}{mark}");
+        let acls = if options.no_acls || topic.lacks_acls { "" } else { WITH_ACLS };
+        let mut source =
+            format!("{FROM_BACKUP}{id}:{generation}{end}{OFFSETS}{offsets}{acls}{mark}");
         let plan = |source, stage| Plan {
             generation,
             topic,
@@ -143,6 +148,9 @@ impl<'a, N: Network> Target<'a, N> {
         }
         let configs = self.retry(async |cluster| cluster.topic_config(name).await).await?.own;
         let (state, marked) = state_of(&configs);
+        if restore_before_return(&configs).is_some_and(|it| unmarked(&it) == unmarked(&source)) {
+            return Ok(Some(plan(source, Stage::Done)));
+        }
         if is_from_store(&configs) && self.has_original(topic, name).await? {
             if options.until.is_some() {
                 return Err(CommandError::Usage(format!(
@@ -152,7 +160,7 @@ impl<'a, N: Network> Target<'a, N> {
             return Ok(Some(plan(source, Stage::Begun(self.end_offsets(name).await?))));
         }
         if unmarked(marked) != unmarked(&source) {
-            if !state.is_writable() && marked.starts_with(SOURCE) {
+            if !state.is_writable() && marked.starts_with(FROM_BACKUP) {
                 return Err(CommandError::Usage(format!(
                     "{name} exists as an unfinished restore of another backup, generation or --until. Repeat that command, or delete the topic"
                 )));
@@ -175,7 +183,7 @@ impl<'a, N: Network> Target<'a, N> {
                 )));
             }
             MirrorState::Promoting => Stage::Written,
-            MirrorState::Promoted | MirrorState::None => Stage::Promoted,
+            MirrorState::Promoted | MirrorState::None => Stage::Done,
         };
         let mut found = plan(source, stage);
         if !found.takes_records() {

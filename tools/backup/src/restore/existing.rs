@@ -104,7 +104,7 @@ impl<N: Network> Target<'_, N> {
         // The deletion of a tiered topic would delete its records in the store.
         let remedy = if is_mirrored && !TopicTiering::is_set(&configs.own) {
             format!(
-                "To get the backup's records, delete {name} in this cluster before the failback, run this command again, and then `flowstone mirror return` for {name}"
+                "To get the backup's records, delete {name} in this cluster before the failback, run this command again with --read-only, and then `flowstone mirror return` for {name}"
             )
         } else {
             "--as restores the backup's records into another topic".to_owned()

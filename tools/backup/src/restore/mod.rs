@@ -23,12 +23,11 @@ use std::time::Duration;
 
 use flowstone_client::mirror::{SCHEMAS, state_of};
 use flowstone_client::{Cluster, Error, Network, RETRY_EVERY};
+use flowstone_mirror::FROM_BACKUP;
 
 use crate::{Archive, CommandError, Configs, Event, Host, Manifest, Segments, Topic};
 
-/// The beginning of a restored topic's `flowstone.mirror.source`.
-const SOURCE: &str = "backup:";
-/// In that config, the sum of the offsets at which the restored partitions end follows this.
+/// In a restored topic's `flowstone.mirror.source`, the sum of the offsets at which the restored partitions end follows this.
 const OFFSETS: &str = ":offsets=";
 /// A part of that config if the backup had not reached the source's end.
 const INCOMPLETE: &str = ":incomplete";
@@ -67,6 +66,8 @@ pub struct Options {
     pub skip_existing: bool,
     /// Whether it takes partitions whose backup has not reached the source's end.
     pub allow_incomplete: bool,
+    /// Whether it leaves out the promotion, whose control record would take the offset of a mirror's next record.
+    pub read_only: bool,
 }
 
 /// A topic after its restore.
@@ -158,7 +159,7 @@ impl Options {
         // A running backup also copies the topic of an unfinished restore.
         let is_original = |generation: &&u32| {
             let (state, source) = state_of(&manifest.topics[*generation].configs);
-            state.is_writable() || !source.starts_with(&format!("{SOURCE}{}:", manifest.id))
+            state.is_writable() || !source.starts_with(&format!("{FROM_BACKUP}{}:", manifest.id))
         };
         if self.only_acls {
             return Ok(Vec::new());

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_audit::utc;
-use flowstone_client::mirror::{is_from_store, marking, state_of};
+use flowstone_client::mirror::{MirrorState, is_from_store, marking, state_of};
 use flowstone_client::{Committed, GroupOffsets, Network};
+use flowstone_mirror::is_of_mirror;
 use flowstone_types::Timestamp;
 use flowstone_wire::ErrorCode;
 
 use super::check::{Plan, Stage};
 use super::{Target, has_members, raised_limits, unmarked};
-use crate::{Acl, CommandError};
+use crate::{Acl, CommandError, Configs};
 
 /// A controller takes at most 10,000 records for one request.
 const ACLS_PER_REQUEST: usize = 1000;
@@ -25,6 +26,8 @@ impl<N: Network> Target<'_, N> {
     ) -> Result<BTreeMap<i32, i64>, CommandError> {
         let name = plan.name;
         let mut ends = BTreeMap::new();
+        // A return writes to the mirror's own topics.
+        let stays_read_only = self.options.read_only && !is_of_mirror(name);
         match plan.stage {
             Stage::Absent(..) | Stage::Begun(_) => {
                 self.prepare(plan).await?;
@@ -36,22 +39,32 @@ impl<N: Network> Target<'_, N> {
                 }
                 self.warn_of_missing_records(plan);
                 ends = self.records(plan).await?;
-                for line in self.cluster.transactions_to_abort(name).await.unwrap_or_default() {
-                    self.host.warn(line);
-                }
                 if !self.options.no_groups {
                     self.groups(plan, &ends).await?;
                 }
             }
+            Stage::Written if stays_read_only => {
+                self.host.warn(format!("{name} was restored before, and stays read-only"));
+            }
             Stage::Written => {
                 self.host.warn(format!("{name} was restored before, and is now made writable"));
             }
-            Stage::Promoted => {
+            Stage::Done => {
                 self.host.warn(format!(
                     "{name} was restored from this backup before, and stays as it is"
                 ));
                 return Ok(ends);
             }
+        }
+        if stays_read_only {
+            let state = MirrorState::Promoting.name().to_owned();
+            let written = Configs::from([(MirrorState::KEY.to_owned(), state)]);
+            self.retry(async |cluster| cluster.alter_topic_configs(name, &written, &[]).await)
+                .await?;
+            return Ok(ends);
+        }
+        for line in self.cluster.transactions_to_abort(name).await.unwrap_or_default() {
+            self.host.warn(line);
         }
         let promoted = self.retry(async |cluster| {
             // An attempt may have succeeded without a response.

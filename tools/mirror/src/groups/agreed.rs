@@ -19,17 +19,21 @@ use crate::topics::{read_internal, write_internal};
 
 /// A group, and a partition in the cluster that stores the entry. Its JSON is the key of a record, which no topic's name equals.
 type Place = (String, Name);
-/// The number of the source's last promotion, and the offset.
-type Entry = (u32, i64);
+/// The number of the source's last promotion, the offset, and the id of the topic that has got it.
+type Entry = (u32, i64, String);
 
 /// What the groups need to know of a copied topic.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct Origin {
     /// Its name in the source.
     name: String,
     promotion: u32,
+    /// The id of the target's topic. A topic that is created again has not got the offsets of its predecessor.
+    target_id: String,
     /// The source was promoted in place of the target's topic, where a group may have stayed all along.
     is_back: bool,
+    /// The target's topic has the offsets of a backup, which may be older than a reset. No group has stayed there.
+    is_restored: bool,
 }
 
 /// By the names of the topics in the target.
@@ -39,7 +43,9 @@ pub fn origins<'a>(topics: impl IntoIterator<Item = &'a Surveyed>) -> Origins {
     let origin = |it: &Surveyed| Origin {
         name: it.source.name.clone(),
         promotion: it.source_mark.promotion,
+        target_id: it.target_id().to_string(),
         is_back: it.is_back,
+        is_restored: it.backup().is_some(),
     };
     topics.into_iter().map(|it| (it.name.clone(), origin(it))).collect()
 }
@@ -64,9 +70,10 @@ impl Agreed {
         let has_moved = |(topic, index): &Name, offset: i64| {
             let Some(origin) = self.origins.get(topic) else { return false };
             let place = |topic: &String| (group.to_owned(), (topic.clone(), *index));
-            let own = self.own.get(&place(topic)).filter(|it| it.0 == origin.promotion);
+            let is_current = |it: &&Entry| it.0 == origin.promotion && it.2 == origin.target_id;
+            let own = self.own.get(&place(topic)).filter(is_current);
             let given = self.opposite.get(&place(&origin.name)).filter(|_| origin.is_back);
-            own.or(given).is_some_and(|it| it.1 != offset)
+            (own.is_none() && origin.is_restored) || own.or(given).is_some_and(|it| it.1 != offset)
         };
         // An offset that is cut to the shared records is no reset.
         let whole = translated.offsets.iter().filter(|(_, (from, to))| *from == to.offset);
@@ -78,8 +85,8 @@ impl Agreed {
         for (name, (_, committed)) in &translated.offsets {
             let Some(origin) = self.origins.get(&name.0) else { continue };
             let place = (group.to_owned(), name.clone());
-            let entry = (origin.promotion, committed.offset);
-            if self.own.insert(place.clone(), entry) != Some(entry) {
+            let entry = (origin.promotion, committed.offset, origin.target_id.clone());
+            if self.own.insert(place.clone(), entry.clone()) != Some(entry) {
                 self.unstored.insert(place);
             }
         }
@@ -198,7 +205,8 @@ mod tests {
     }
 
     fn after_promotion(promotion: u32, before: Agreed) -> Agreed {
-        let origin = Origin { name: "t".to_owned(), promotion, is_back: promotion > 0 };
+        let origin =
+            Origin { name: "t".to_owned(), promotion, is_back: promotion > 0, ..Origin::default() };
         Agreed { origins: [("t".to_owned(), origin)].into(), ..before }
     }
 
@@ -217,6 +225,28 @@ mod tests {
         assert_eq!(moves(&back), [true, false]);
         let again = after_promotion(2, Agreed { opposite: back.own, ..away });
         assert_eq!(moves(&again), [true, false], "the entry of the first failover is outdated");
+    }
+
+    #[test]
+    fn a_topic_that_is_created_again_gets_a_reset_again() {
+        let mut away = after_promotion(0, Agreed::default());
+        away.note("g", &at(35));
+        let mut back = after_promotion(1, Agreed { opposite: away.own, ..Agreed::default() });
+        back.note("g", &at(17));
+        assert!(back.moved("g", &at(17)).is_empty());
+        back.origins.get_mut("t").unwrap().target_id = "new".to_owned();
+        assert!(!back.moved("g", &at(17)).is_empty());
+    }
+
+    #[test]
+    fn a_restored_topic_gets_the_offset_of_a_resting_group_once() {
+        let mut away = after_promotion(0, Agreed::default());
+        away.note("g", &at(17));
+        let mut back = after_promotion(1, Agreed { opposite: away.own, ..Agreed::default() });
+        back.origins.get_mut("t").unwrap().is_restored = true;
+        assert!(!back.moved("g", &at(17)).is_empty(), "the backup may be older than the reset");
+        back.note("g", &at(17));
+        assert!(back.moved("g", &at(17)).is_empty());
     }
 
     #[test]

@@ -37,6 +37,9 @@ SCRAM = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 UPLOADED = [f"uploaded {number}" for number in range(20)]
 LATER = [f"later {number}" for number in range(5)]
 READERS = [("User:clerk", "allow"), ("User:intern", "deny")]
+CARDS = [f'{{"card":"411{number}"}}' for number in range(3)]
+RULE = {"topics": "orders", "format": "json", "keep": "*", "mask": "card"}
+MASKING = {f"plant->cloud.protect.r.{key}": value for key, value in RULE.items()}
 
 
 class Cluster:
@@ -123,7 +126,7 @@ class Plant(Cluster):
         cloud = Cluster(self.site.folder.with_name("cloud"))
         self.stack.callback(cloud.site.close)
         cloud.start(self.cli.run("random-uuid").stdout.strip())
-        keys = {"plant->cloud.enabled": "true", "cloud->plant.enabled": "true", "mode": "exact", "topics": "history, orders, _schemas"}
+        keys = {"plant->cloud.enabled": "true", "cloud->plant.enabled": "true", "mode": "exact", "topics": "history, orders"}
         keys |= {f"{work}.interval.seconds": "1" for work in ("sync.group.offsets", "sync.topic.acls", "refresh.topics")}
         keys["replication.policy.class"] = "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"
         clusters = {"plant": {"bootstrap.servers": self.host.bootstrap}, "cloud": {"bootstrap.servers": cloud.host.bootstrap}}
@@ -132,6 +135,27 @@ class Plant(Cluster):
         mirror.start()
         eventually(lambda: mirror.has_caught_up() and cloud.acls("--topic history") == READERS)
         return cloud, mirror
+
+
+class Procedure:
+    """The steps of the manual, after the loss of the plant's disk."""
+
+    def __init__(self, plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
+        host = plant.host
+        plant.cli(f"metadata backup {host.folder / 'metadata.backup'}")
+        host.lose_disk()
+        plant.site.hosts[4] = host
+        monkeypatch.setenv("CONTROLLERS", plant.site.initial)
+        self.run = Operator(plant.site, each_node=[host], each_other_node=[], one_broker=[host]).run
+        blocks = [[line.replace("/mnt/backup", str(plant.backup)) for line in block] for block in procedures("backup.md")["Recover from a total loss"]]
+        self.promote, self.create, self.attach, self.copy_back, self.restore, self.fail_back = blocks
+
+    def recover(self, mirror: Mirror) -> str:
+        """All steps after the promotion. Returns what they print."""
+        said: str = self.run(self.create + self.attach + self.copy_back)
+        eventually(mirror.has_caught_up)
+        said += self.run(self.restore + self.fail_back)
+        return said
 
 
 @pytest.fixture
@@ -154,35 +178,29 @@ def test_the_procedure_brings_everything_back(plant: Plant, has_second_site: boo
     for (group, topic), offset in offsets.items():
         committed(host, group, topic, offset)
     acls, schemas = plant.acls(), plant.schemas("list")
-    plant.cli(f"metadata backup {host.folder / 'metadata.backup'}")
     plant.run_backup()
     eventually(lambda: plant.manifests() >= 2)
     if has_second_site:
-        cloud, mirror = plant.new_mirror()
+        cloud, mirror = plant.new_mirror({"topics": "history, orders, _schemas"})
         eventually(lambda: committed(cloud.host, "billing", "history") == 23)
-    host.lose_disk()
 
-    plant.site.hosts[4] = host
-    monkeypatch.setenv("CONTROLLERS", plant.site.initial)
-    operator = Operator(plant.site, each_node=[host], each_other_node=[], one_broker=[host])
-    blocks = [[line.replace("/mnt/backup", str(plant.backup)) for line in block] for block in procedures("backup.md")["Recover from a total loss"]]
-    promote, create, attach, copy_back, restore, fail_back = blocks
+    steps = Procedure(plant, monkeypatch)
     if has_second_site:
-        operator.run(promote)
+        steps.run(steps.promote)
         produce(cloud.host, "history", ["in the cloud"])
         records["history"].append("in the cloud")
-    operator.run(create + attach)
+    steps.run(steps.create + steps.attach)
     assert "TOPIC_AUTHORIZATION_FAILED" in plant.read_as("intern", "history").stderr
     refusals = plant.refusals()
     eventually(lambda: plant.refusals() >= refusals + 2)
     if has_second_site:
-        assert "forked" not in operator.run(copy_back)
+        assert "forked" not in steps.run(steps.copy_back)
         eventually(lambda: mirror.has_caught_up() and len(mirror.status("--to plant")) == 3 and committed(host, "billing", "orders") == 4)
-    said = operator.run(restore)
+    said = steps.run(steps.restore)
     assert "already has _schemas" not in said
     assert "orders lacks" not in said
     if has_second_site:
-        operator.run(fail_back)
+        steps.run(steps.fail_back)
         eventually(mirror.has_caught_up)
         assert cloud.acls("--topic history") == READERS
 
@@ -196,21 +214,104 @@ def test_the_procedure_brings_everything_back(plant: Plant, has_second_site: boo
         assert "TOPIC_AUTHORIZATION_FAILED" in plant.read_as("intern", topic).stderr
 
 
+def test_a_reader_whose_revocation_only_the_backup_has_seen_stays_out(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
+    topics, read = ("history", "orders"), "--operation Read --principal User:"
+    cloud, mirror = plant.new_mirror()
+    eventually(lambda: cloud.acls("--topic orders") == READERS)
+    mirror.stop()
+    for topic in topics:
+        plant.cli(f"acls remove {read}clerk --topic {topic} --yes")
+        cloud.cli(f"acls add --deny {read}spy --topic {topic}")
+    plant.cli.fails(f"backup run {plant.backup} --once", 0)
+    steps = Procedure(plant, monkeypatch)
+    mirror.start()
+    steps.run(steps.promote)
+    for topic in topics:
+        cloud.cli(f"acls add {read}new --topic {topic}")
+    said = steps.recover(mirror)
+    for topic in topics:
+        assert plant.acls(f"--topic {topic}") == [("User:intern", "deny"), ("User:new", "allow"), ("User:spy", "deny")]
+        assert "TOPIC_AUTHORIZATION_FAILED" in plant.read_as("clerk", topic).stderr
+    assert "history, orders: only cloud has the ACL ALLOW User:clerk Read" in said
+
+
+def test_a_tiered_topic_gets_the_records_that_only_the_backup_has(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
+    produce(plant.host, "history", LATER, {"batch.num.messages": 1})
+    plant.cli.fails(f"backup run {plant.backup} --once", 0)
+    produce(plant.host, "history", ["after the backup"])
+    cloud, mirror = plant.new_mirror()
+    steps = Procedure(plant, monkeypatch)
+    steps.run(steps.promote)
+    cloud.cli("topics trim history --before 23 --yes")
+    produce(cloud.host, "history", ["in the cloud"])
+    steps.recover(mirror)
+    assert plant.read("history") == [*UPLOADED, *LATER, "after the backup", "in the cloud"]
+    assert [it.offset() for it in transactions.messages(plant.host.bootstrap, "history")] == [*range(26), 27]
+
+
+def test_the_second_site_continues_the_clear_records_of_the_backup(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
+    host = plant.host
+    produce(host, "orders", CARDS[:2], {"batch.num.messages": 1})
+    for group in ("reset-before", "reset-after"):
+        committed(host, group, "orders", 2)
+    producer = transactions.begin(host.bootstrap, "open")
+    transactions.write(producer, "orders", CARDS[2])
+    # An earlier failback has left it, and the return must be able to write to it.
+    plant.cli("topics create mm2-acls.internal -p 1 -c cleanup.policy=compact")
+    plant.cli.fails(f"backup run {plant.backup} --once", 0)
+    producer.commit_transaction(HANG_SECONDS)
+    del producer
+    produce(host, "orders", ['{"card":"4119"}'])
+    committed(host, "reset-before", "orders", 1)
+    cloud, mirror = plant.new_mirror(MASKING)
+    eventually(lambda: [committed(cloud.host, group, "orders") for group in ("reset-before", "reset-after")] == [1, 2])
+    steps = Procedure(plant, monkeypatch)
+    steps.run(steps.promote)
+    committed(cloud.host, "reset-after", "orders", 0)
+    produce(cloud.host, "orders", ['{"in":"cloud"}'])
+    said = steps.recover(mirror)
+    assert plant.read("orders") == [*CARDS, '{"card":"****"}', '{"in":"cloud"}']
+    assert [committed(host, group, "orders") for group in ("reset-before", "reset-after")] == [1, 0]
+    assert "orders-0 gets offsets 3 to 4 from a copy with a field rule" in said
+    assert not re.search("forked|orders has the records of a copy|Allow Create", said)
+
+
+def test_the_records_that_the_mirror_has_missed_move_into_fork_topics(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
+    before = {"history": UPLOADED, "orders": LATER}
+    produce(plant.host, "orders", LATER)
+    cloud, mirror = plant.new_mirror()
+    mirror.stop()
+    for topic in before:
+        produce(plant.host, topic, ["missed"])
+    plant.cli("acls remove --principal User:clerk --operation Read --topic orders --yes")
+    plant.cli.fails(f"backup run {plant.backup} --once", 0)
+    steps = Procedure(plant, monkeypatch)
+    mirror.start()
+    steps.run(steps.promote)
+    for topic in before:
+        produce(cloud.host, topic, ["in the cloud"])
+    steps.recover(mirror)
+    for topic, values in before.items():
+        assert (plant.read(topic), plant.read(f"mm2-fork.{topic}.internal")) == ([*values, "in the cloud"], ["missed"])
+    assert plant.acls("--topic orders") == [("User:intern", "deny")]
+
+
 @pytest.mark.filterwarnings("ignore:list_groups")  # Only that call shows the metadata of members.
 def test_the_restore_names_what_the_second_site_lacks_and_its_remedy_works(plant: Plant) -> None:
     host, restore = plant.host, f"backup restore {plant.backup} --all --skip-existing --yes"
-    cards = [f'{{"card":"411{number}"}}' for number in range(3)]
     configs = {"flowstone.durability": "written", "unclean.leader.election.enable": "true"}
     for key, value in configs.items():
         plant.cli(f"configs set --topic orders {key}={value}")
-    produce(host, "orders", cards, {"batch.num.messages": 1})
+    produce(host, "orders", CARDS, {"batch.num.messages": 1})
     committed(host, "billing", "orders", 1)
-    rule = {"topics": "orders", "format": "json", "keep": "*", "mask": "card"}
-    cloud, mirror = plant.new_mirror({"topics": "history, orders"} | {f"plant->cloud.protect.r.{key}": value for key, value in rule.items()})
+    committed(host, "reset", "orders", 3)
+    cloud, mirror = plant.new_mirror(MASKING)
+    eventually(lambda: committed(cloud.host, "reset", "orders") == 3)
     plant.cli.fails(f"backup run {plant.backup} --once", 0)
     host.lose_disk()
     mirror.rows("promote --to cloud --all --force")
     cloud.cli("topics trim orders --before 2 --yes")
+    committed(cloud.host, "reset", "orders", 2)
     produce(cloud.host, "orders", ['{"in":"cloud"}'])
     plant.start()
     plant.cli(f"backup restore {plant.backup} --all-acls --yes")
@@ -222,17 +323,18 @@ def test_the_restore_names_what_the_second_site_lacks_and_its_remedy_works(plant
     mirror.rows("return --to plant --all --yes")
     assert "no longer has" not in mirror.fails("status --to plant", 0)
     mirror.process.send_signal(signal.SIGCONT)
-    eventually(mirror.has_caught_up)
+    eventually(lambda: mirror.has_caught_up() and committed(host, "reset", "orders") == 2)
 
     said = plant.cli.fails(restore, 0)
     assert "orders has the records of a copy with a field rule" in said
     assert "orders-0 lacks the backup's offsets 0 to 1, which these groups had not read to the end: billing" in said
     assert re.findall("`flowstone configs set --topic orders (.*)=(.*)`", said) == list(configs.items())
     plant.cli("topics delete orders --yes")
-    plant.cli(restore)
+    plant.cli(f"{restore} --read-only")
     mirror.rows("return --to plant orders --yes")
     mirror.rows("promote --to plant --all")
-    assert (plant.read("orders"), committed(host, "billing", "orders")) == ([*cards, '{"in":"cloud"}'], 1)
+    assert (plant.read("orders"), committed(host, "billing", "orders")) == ([*CARDS, '{"in":"cloud"}'], 1)
+    assert committed(host, "reset", "orders") == 2
     assert configs.items() <= plant.cli("topics describe orders")[0]["configs"].items()
 
 
@@ -294,7 +396,9 @@ def test_the_copy_keeps_its_acls_and_gives_them_to_the_rebuilt_site(plant: Plant
     assert cloud.acls("--topic history") == READERS
     produce(cloud.host, "history", LATER)
     assert [row["state"] for row in mirror.rows("return --to plant history --dry-run")] == ["can return"]
-    mirror.rows("return --to plant history")
+    assert "ALLOW User:clerk Read" in mirror.fails("return --to plant history", 1).partition("may have been revoked")[2]
+    assert plant.acls("--topic history") == []
+    mirror.rows("return --to plant history --yes")
     if not keeps_id:
         mirror.start()
     mirror.rows("promote --to plant history")

@@ -75,6 +75,10 @@ pub struct Restore {
     /// Also restore partitions whose backup has not reached the source's end offset
     #[arg(long)]
     allow_incomplete: bool,
+    /// Leave the topics read-only, so that `flowstone mirror return` can add their later records. The same command without this
+    /// option makes those writable that have not returned
+    #[arg(long)]
+    read_only: bool,
     #[command(flatten)]
     confirm: Confirm,
 }
@@ -105,6 +109,7 @@ impl Restore {
             skip_damaged: self.skip_damaged,
             skip_existing: self.skip_existing,
             allow_incomplete: self.allow_incomplete,
+            read_only: self.read_only,
         };
         let cluster = Cluster::new(common.bootstrap(), common.timeout, common.security()?)?;
         let mut process = Process::new(common.json, Some(BYTES));
