@@ -1,4 +1,4 @@
-//! Reads and changes the ACLs of the copies, as `acl_steps.rs` decides.
+//! Reads and changes the ACLs of the copies, as `acl_steps/` decides.
 //!
 //! Invariants:
 //!

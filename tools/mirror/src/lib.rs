@@ -13,7 +13,7 @@
 //! | `schemas.rs` | decides whether `_schemas` is copied, and under which name |
 //! | `lane/` | one for each pair of a source broker and a target broker: fetches, applies the field rules, writes |
 //! | `transaction.rs` | `mode = copy`: commits the records together with their progress |
-//! | `groups/`, `acls.rs`, `heartbeats.rs` | group offsets, checkpoints, ACLs and heartbeats. `acl_steps.rs` decides the ACLs |
+//! | `groups/`, `acls.rs`, `heartbeats.rs` | group offsets, checkpoints, ACLs and heartbeats. `acl_steps/` decides the ACLs |
 //! | `gaps.rs`, `keys.rs`, `unstable.rs` | look for lost tombstones and markers where the source has removed offsets |
 //! | `lag.rs` | measures the lag, also while the target cannot be reached |
 //!
