@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from folders import PACKAGING, REPO
-from quick_build import RELEASED, build, packages, released_packages
+from quick_build import AFTER_ALL_RELEASES, RELEASED, build, packages, released_packages
 from scratch_root import ScratchRoot
 
 CONFIG = "/etc/flowstone/server.properties"
@@ -25,7 +25,6 @@ needs_nspawn = pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("systemd
 
 
 OLD, NEW = "0.1.0", "0.1.1"
-AFTER_ALL_RELEASES = "99.0.0"
 
 
 @pytest.fixture

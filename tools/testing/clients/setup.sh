@@ -381,7 +381,7 @@ bring_fips() {
 # The released builds that run clusters, unoptimised, for the tests of upgrades. They share their compiled dependencies.
 bring_released() {
   local commit work=$build/released/work
-  for commit in 6ee4abb 743f2ae5 250488b8 ec4fdcb6; do
+  for commit in 6ee4abb 743f2ae5 250488b8 ec4fdcb6 f67a984a; do
     [ -d "$build/released/$commit" ] && continue
     say "the programs of commit $commit into $build/released (5 minutes, once)"
     rm -rf "$work/source"

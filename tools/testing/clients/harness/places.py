@@ -18,7 +18,7 @@ FLOWSTONED = Path(os.environ.get("FLOWSTONED") or BUILD / "release" / "flowstone
 FLOWSTONE = FLOWSTONED.with_name("flowstone")
 # The programs of earlier releases, in a folder for each commit.
 RELEASED = Path(os.environ.get("FLOWSTONE_RELEASED") or BUILD / "released")
-RELEASES = {"0.1.0": RELEASED / "743f2ae5", "0.2.0": RELEASED / "250488b8", "0.3.0": RELEASED / "ec4fdcb6"}
+RELEASES = {"0.1.0": RELEASED / "743f2ae5", "0.2.0": RELEASED / "250488b8", "0.3.0": RELEASED / "ec4fdcb6", "0.4.0": RELEASED / "f67a984a"}
 # Whether these programs are the FIPS build (fips.py).
 IS_FIPS = bool(os.environ.get("FIPS"))
 
