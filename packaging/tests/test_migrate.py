@@ -8,7 +8,7 @@ from fleet import ADMIN, Fleet
 from folders import REPO
 from manual import needs_hosts, over_ssh
 from observed import until
-from quick_build import BUILD
+from quick_build import AFTER_ALL_RELEASES, BUILD, packages
 from ssh_hosts import Hosts, name
 
 LIBS = BUILD / "clients/kafka/libs"
@@ -154,11 +154,13 @@ class TestASecuredCluster:
 
     def test_one_command_migrates_the_cluster_under_load(self, fleet):
         acls = fleet.ask("acls list")
+        fleet.write(re.sub(r"\S+\.deb", str(packages(AFTER_ALL_RELEASES)["flowstone.deb"]), fleet.inventory))
         with fleet.load("migrate", CLIENT):
             fleet.play("migrate")
         # A boot starts both services.
         assert fleet.each(f"systemctl start kafka; {RUNS}") == 3 * [ON_FLOWSTONE]
         assert fleet.each("stat -c %U /proc/$(pidof flowstoned); find /data/kafka ! -user kafka") == 3 * ["kafka\n"]
+        assert fleet.each("dpkg-query --show --showformat '${Version} ${Status}' flowstone") == 3 * [f"{AFTER_ALL_RELEASES}-1 hold ok installed"]
         assert fleet.ask("acls list") == acls
         assert fleet.play("migrate") == set()
 

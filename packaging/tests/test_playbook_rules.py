@@ -219,6 +219,15 @@ def test_an_empty_text_removes_a_key_of_kafka_only_on_request():
     assert ["n1 would lose log.retention.hours, because" in it for it in migration.questions(Cluster("migrate", [node], {}), node)] == [True]
 
 
+@pytest.mark.parametrize(("package", "reason"), [("flowstone", ""), ("none.deb", "no package /none.deb"), ("flowstone-fips", "has the other one")])
+def test_a_repeated_migration_judges_its_package(package, reason):
+    node = migrated(1, runs_kafka=True, package=package, kafka_unit="kafka", kafka_config="/file")
+    node.is_running = False
+    node.found.is_fips = False
+    node.found.kafka["problem"] = ""
+    assert [reason in it for it in migration.refusals(Cluster("migrate", [node], {}), node)] == [True] * bool(reason)
+
+
 @pytest.mark.parametrize(("fenced", "only", "is_refused"), [("3", [], True), ("2", ["n1"], True), ("2", [], False)])
 def test_the_way_back_does_not_begin_beside_a_broker_that_stays_fenced(fenced, only, is_refused):
     members = [migrated(number, only=only) for number in (1, 2)]

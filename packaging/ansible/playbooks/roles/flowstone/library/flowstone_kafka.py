@@ -15,7 +15,7 @@ OPTIONS = {
     "unit": {},
     "file": {},
     "changes": module.SEALED,
-    # For `check`: the package, and an empty directory in which a file of it lies, or into which it is downloaded. None if it is installed.
+    # For `check`: the package, and an empty directory in which a file of it lies, or into which it is downloaded.
     "package": {},
     "directory": {},
     "seconds": {"type": "float"},
@@ -41,7 +41,7 @@ def check(asked: dict[str, Any]) -> dict[str, Any]:
     """The findings of `flowstone migration check` as lines, and the active controller."""
     running = kafka.Kafka(asked["unit"], asked["file"])
     text = running.text_for_flowstone(asked["changes"])
-    program, variables = unpack(asked["package"], Path(asked["directory"])) if asked["directory"] else ("flowstone", {})
+    program, variables = unpack(asked["package"], Path(asked["directory"]))
     variables |= running.variables(text)
 
     def run(*words: str) -> Any:  # noqa: ANN401

@@ -1,5 +1,5 @@
 ---
-# The check needs the command `flowstone`. So it unpacks the package into a directory, and removes that again.
+# The check needs the command `flowstone` of flowstone_package. So it unpacks that into a directory, and removes that again.
 - name: Check the node without an installation
   check_mode: false
   diff: false
@@ -7,7 +7,6 @@
     flowstone_unpacked: /var/cache/flowstone-check
   block:
     - name: Empty the directory for the check
-      when: not flowstone_found.is_installed
       ansible.builtin.file:
         path: "{{ flowstone_unpacked }}"
         state: "{{ item }}"
@@ -16,7 +15,7 @@
       changed_when: false
 
     - name: Copy the package for the check
-      when: not flowstone_found.is_installed and flowstone_node.package_is_file
+      when: flowstone_node.package_is_file
       ansible.builtin.copy:
         src: "{{ flowstone_node.package }}"
         dest: "{{ flowstone_unpacked }}/"
@@ -30,11 +29,10 @@
         file: "{{ flowstone_node.kafka_config }}"
         changes: "{{ flowstone_node.sealed_config }}"
         package: "{{ flowstone_node.package }}"
-        directory: "{{ omit if flowstone_found.is_installed else flowstone_unpacked }}"
+        directory: "{{ flowstone_unpacked }}"
       register: flowstone_checked_kafka
   always:
     - name: Remove the directory for the check
-      when: not flowstone_found.is_installed
       ansible.builtin.file:
         path: "{{ flowstone_unpacked }}"
         state: absent

@@ -31,13 +31,14 @@
   loop: "{{ flowstone_order.hosts }}"
   changed_when: false
 
+# The packaged configuration names no formatted directory, so a boot starts no node yet.
+- name: Install the package
+  when: flowstone_playbook == 'migrate' and flowstone_plan.is_due and not flowstone_found.is_running and not ansible_check_mode
+  ansible.builtin.include_tasks: package.yml
+
 - name: Prepare the nodes that run Kafka
   when: flowstone_playbook == 'migrate' and flowstone_plan.is_due and flowstone_found.kafka.runs and not ansible_check_mode
   block:
-    # The packaged configuration names no formatted directory, so a boot starts no node yet.
-    - name: Install the package
-      ansible.builtin.include_tasks: package.yml
-
     - name: Tune the host
       when: flowstone_node.tune
       ansible.builtin.include_tasks: tune.yml

@@ -1,7 +1,8 @@
 ---
 # `upgrade` replaces an installed package. Its own script then restarts the node if can-stop passes.
+# `migrate` replaces it while Flowstone does not run, because a new package may mend a node that did not come up.
 - name: Install the package
-  when: flowstone_playbook == 'upgrade' or not flowstone_found.is_installed
+  when: flowstone_playbook in ['upgrade', 'migrate'] or not flowstone_found.is_installed
   vars:
     flowstone_copy: /var/cache/flowstone.{{ 'deb' if flowstone_uses_apt else 'rpm' }}
     flowstone_state: "{{ 'present' if flowstone_node.package is search('[0-9]') or flowstone_node.package_is_file else 'latest' }}"

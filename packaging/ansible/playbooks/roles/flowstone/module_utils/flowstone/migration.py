@@ -57,8 +57,9 @@ def refusals(cluster: Cluster, member: Member) -> Iterator[str]:
     fixed = [key for key in wanted.config if key in FIXED_KEYS]
     if fixed:
         yield f"flowstone_config cannot have {', '.join(fixed)}. The node keeps what Kafka has."
-    if not member.found.is_installed:
-        yield from of_package(member)
+    yield from of_package(member)
+    if member.found.is_installed and member.found.is_fips != wanted.package_is_fips:
+        yield "The host has the other one of the packages flowstone and flowstone-fips. Remove it, or correct flowstone_package."
 
 
 def of_fenced(cluster: Cluster, member: Member) -> Iterator[str]:
