@@ -11,8 +11,8 @@ from typing import Any
 
 import manual
 from folders import TESTS
-from manual import block
-from ssh_hosts import SHELL, Hosts, killed_at, name
+from manual import block, over_ssh
+from ssh_hosts import OWN_PROCESSES, SHELL, Hosts, killed_at, name
 
 ADMIN = "flowstone --command-config secrets/clients/admin.properties"
 PROCESS = "systemctl show --value -p InvocationID flowstone"
@@ -52,6 +52,12 @@ class Fleet:
     def kill(self, playbook: str, task: str) -> None:
         """Runs a playbook until this task has changed its first host."""
         self.said += self.run(f"{shlex.join(killed_at(task))} {self.command(playbook)}")
+
+    def kill_when(self, playbook: str, number: int, script: str) -> None:
+        """Runs a playbook until this script has ended on a server."""
+        # ssh would make a shared output non-blocking, which Ansible refuses.
+        both = f"{self.command(playbook)} & {over_ssh(number, script)} &>/dev/null & wait -n -p ended; [ $ended = $! ]"
+        self.said += self.run(shlex.join([*OWN_PROCESSES, "bash", "-c", both]))
 
     def failure(self, playbook: str) -> str:
         """What a playbook prints that must fail."""

@@ -63,6 +63,7 @@ printf 'User {USER}\\nStrictHostKeyChecking accept-new\\nLogLevel ERROR\\nKexAlg
 mkdir /root/cluster
 """
 # The end of a namespace's first process kills all others.
+OWN_PROCESSES = ["unshare", "--pid", "--fork", "--mount-proc"]
 UNTIL_TASK = r"""
 exec 3< <("$@" 2>&1)
 while read -r line <&3; do
@@ -75,7 +76,7 @@ exit 1
 
 def killed_at(task: str) -> list[str]:
     """These words run the playbook that follows them, and kill it once this task has changed its first host."""
-    return ["unshare", "--pid", "--fork", "--mount-proc", "bash", "-c", UNTIL_TASK, task]
+    return [*OWN_PROCESSES, "bash", "-c", UNTIL_TASK, task]
 
 
 def name(number: int) -> str:

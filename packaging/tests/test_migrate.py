@@ -68,6 +68,9 @@ RUNS = "systemctl is-active kafka flowstone | xargs"
 ON_KAFKA, ON_FLOWSTONE = "active inactive\n", "inactive active\n"
 FILES = "find /etc/kafka /etc/flowstone /etc/systemd/system -type f -exec cksum {} + 2>/dev/null | sort -k 3"
 JOURNAL = "flowstone log dump --json /data/kafka/flowstone-journal-* || true"
+# A switch has this file open. It goes on without its playbook, unless it is killed too.
+KILL_THE_SWITCH = "fuser --kill /run/flowstone-switch; rm /run/held"
+END_WHEN_A_RUN_WAITS = "systemd-run sh -c 'until lslocks | grep WRITE[*].*/run/flowstone-switch; do sleep 0.5; done; rm /run/held'"
 KAFKA_PROCESS = "systemctl show --value -p InvocationID kafka"
 
 pytestmark = [pytest.mark.whole, pytest.mark.timeout(1800), needs_hosts, pytest.mark.skipif(not LIBS.exists(), reason="needs Kafka's jars")]
@@ -104,6 +107,14 @@ def start_kafka(fleet):
         for resource in '--topic orders' '--topic copies' '--group shop' '--transactional-id shop'; do
           {ADMIN} acls add --principal User:shop --operation All $resource
         done""")
+
+
+def kill_in_the_switch(fleet, playbook, number, unit, hook):
+    """Kills a playbook while the node's switch waits in this hook of a service. The hook ends when /run/held is removed."""
+    folder = f"/run/systemd/system/{unit}.service.d"
+    keys = f"[Service]\n{hook}=+sh -c 'mv /run/once /run/held; while [ -e /run/held ]; do sleep 0.2; done'"
+    fleet.each(f"touch /run/once; mkdir -p {folder}; echo {shlex.quote(keys)} >{folder}/hold.conf; systemctl daemon-reload", [number])
+    fleet.kill_when(playbook, number, "until [ -e /run/held ]; do sleep 0.2; done")
 
 
 def new_fleet(folder):
@@ -152,7 +163,7 @@ class TestASecuredCluster:
         assert fleet.each(f"systemctl start flowstone; {RUNS}") == 3 * [ON_KAFKA]
         assert sum(old != new for old, new in zip(before, fleet.each(KAFKA_PROCESS), strict=True)) == 1
 
-    def test_one_command_migrates_the_cluster_under_load(self, fleet):
+    def test_one_command_migrates_the_cluster_under_load_with_a_new_package(self, fleet):
         acls = fleet.ask("acls list")
         fleet.write(re.sub(r"\S+\.deb", str(packages(AFTER_ALL_RELEASES)["flowstone.deb"]), fleet.inventory))
         with fleet.load("migrate", CLIENT):
@@ -220,16 +231,28 @@ class TestASecuredCluster:
         assert fleet.each("grep -e ^log.retention -e flowstone /etc/kafka/server.properties") == 3 * ["log.retention.hours=8760\n"]
         assert fleet.ask("configs describe --all --broker 1 log.retention.hours")[0]["value"] == "8760"
 
-    def test_a_migration_stops_after_one_node_and_goes_on_after_a_kill(self, fleet):
+    def test_a_migration_stops_after_one_node_and_goes_on_after_each_kill(self, fleet):
+        only, identity = f"migrate -e flowstone_only={name(2)}", ("cluster id", "acls list", "users list")
+        before = [fleet.ask(it) for it in identity]
         fleet.each("touch /data/kafka/flowstone-journal-0", [2])
-        assert "a replay would overwrite Kafka's records" in fleet.refusal(f"migrate -e flowstone_only={name(2)}")
+        assert "a replay would overwrite Kafka's records" in fleet.refusal(only)
         fleet.each("rm /data/kafka/flowstone-journal-0", [2])
         with fleet.load("a second migration", CLIENT):
-            fleet.play(f"migrate -e flowstone_only={name(2)}")
+            kill_in_the_switch(fleet, only, 2, "kafka", "ExecStopPost")
+            fleet.each(f"{KILL_THE_SWITCH}; systemctl stop kafka; test ! -e /etc/flowstone/replaces-kafka; ! pidof java flowstoned", [2])
+            kill_in_the_switch(fleet, only, 2, "flowstone", "ExecStartPre")
+            fleet.each(f"{KILL_THE_SWITCH}; test ! -s /etc/flowstone/replaces-kafka", [2])
+            assert fleet.play(only) == {"Switch the node"}
             assert fleet.each(RUNS) == [ON_KAFKA, ON_FLOWSTONE, ON_KAFKA]
+
             fleet.kill("migrate", "Switch the node")
-            fleet.play("migrate")
-        assert fleet.each(RUNS) == 3 * [ON_FLOWSTONE]
+            last = fleet.each(RUNS).index(ON_KAFKA) + 1
+            kill_in_the_switch(fleet, "migrate", last, "flowstone", "ExecStartPre")
+            fleet.each(END_WHEN_A_RUN_WAITS, [last])
+            assert fleet.play("migrate") == set()
+        assert fleet.each(f"systemctl start kafka; {RUNS}") == 3 * [ON_FLOWSTONE]
+        fleet.each("test -s /etc/flowstone/replaces-kafka; systemctl is-enabled flowstone")
+        assert [fleet.ask(it) for it in identity] == before
         fleet.ask("cluster health")
 
     def test_a_journal_is_not_replayed_after_kafka_was_started_by_hand(self, fleet):
