@@ -305,6 +305,14 @@ class TestAClusterThatWasMadeByHand:
         fleet.run("flowstone --command-config secrets/clients/shop.properties topics list")
         assert fleet.play("configure") == set()
 
+    def test_a_changed_password_of_the_metrics_is_applied(self, fleet):
+        fleet.each("echo other=1 >>/etc/flowstone/secrets.properties", [1])
+        fleet.run("echo hunter2 >secrets/prometheus/password")
+        fleet.play("configure")
+        assert fleet.each("cat /etc/flowstone/secrets.properties", [1, 2]) == ["metrics=hunter2\nother=1\n", "metrics=hunter2\n"]
+        manual.monitor(fleet.hosts, 2)
+        assert "hunter2" not in fleet.said
+
 
 @pytest.mark.whole
 @needs_hosts

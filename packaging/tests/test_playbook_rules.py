@@ -241,16 +241,23 @@ def test_configure_tells_how_to_unregister_a_retired_broker():
     assert "flowstone cluster decommission 7" in "".join(guard.refusals(cluster, members[0]))
 
 
-@pytest.mark.parametrize(("password", "is_warned"), [("\ufeffp\u00e4ss\r\n", False), ("new\n", True)])
-def test_another_metrics_password_of_an_adopted_node_is_reported(tmp_path, monkeypatch, password, is_warned):
+@pytest.mark.parametrize(
+    ("password", "recorded", "line", "is_asked"),
+    [("\ufeffp\u00e4ss\r\n", "old", "", False), ("new\n", "p\\u00e4ss", "metrics=new\n", False), ("old\n", "old", "metrics=old\n", True)],
+)
+def test_an_adopted_node_gets_a_changed_metrics_password_and_keeps_its_other_secrets(tmp_path, monkeypatch, password, recorded, line, is_asked):
+    own = "other=1\nmetrics=p\\u00e4ss\n"
+    texts = {"secrets.properties": own, "cluster-id": "id\n", "prometheus/password": password, "hosts/n1/secrets.properties": f"metrics={recorded}\n"}
+    for name, text in texts.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_bytes(text.encode())
     monkeypatch.setattr(survey, "ETC", str(tmp_path))
-    (tmp_path / "secrets.properties").write_text("other=1\nmetrics=p\\u00e4ss\n")
-    (tmp_path / "cluster-id").write_text("id\n")
-    (tmp_path / "prometheus").mkdir()
-    (tmp_path / "prometheus/password").write_bytes(password.encode())
     checksum = survey.metrics_password({"flowstone.metrics.password": f"${{file:{tmp_path}/secrets.properties:metrics}}"})
-    members = [member(number, adopted(number, metrics_password=checksum), secrets_dir=str(tmp_path)) for number in (1, 2, 3)]
-    assert ["prometheus/password" in it for it in guard.warnings(Cluster("configure", members, ANSWER))] == [True] * is_warned
+    node = member(1, adopted(1, metrics_password=checksum, sums={"secrets.properties": "any"}), secrets_dir=str(tmp_path))
+    cluster = Cluster("configure", [node], ANSWER)
+    assert ["prometheus/password" in it for it in guard.questions(cluster, node)] == [True] * is_asked
+    wanted = files.compare(cluster, node, OWN_FILE, own, [])
+    assert [wanted["texts"][name] for name in wanted["stale_config"]] == [f"other=1\n{line}"] * bool(line)
     assert survey.metrics_password({"flowstone.metrics.password": "own"}) == ""
 
 

@@ -90,8 +90,8 @@ class ActionModule(ActionBase):  # type: ignore[misc]
     def files(self, variables: Mapping[str, Any]) -> dict[str, Any]:
         """The node's files, once the secrets are created."""
         cluster, member = cluster_of(variables)
-        adopted_text = properties.decode(base64.b64decode(variables.get("flowstone_adopted", {}).get("content", "")))
-        wanted = files.compare(cluster, member, adopted_text, plain(variables["flowstone_created"].get("stdout_lines", [])))
+        adopted = [properties.decode(base64.b64decode(variables.get(it, {}).get("content", ""))) for it in ("flowstone_adopted", "flowstone_adopted_secrets")]
+        wanted = files.compare(cluster, member, *adopted, plain(variables["flowstone_created"].get("stdout_lines", [])))
         return {**wanted, "sealed_texts": seal({name: wanted["texts"][name] for name in wanted["stale_config"]})}
 
     def order(self, variables: Mapping[str, Any]) -> dict[str, Any]:

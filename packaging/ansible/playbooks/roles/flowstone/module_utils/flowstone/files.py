@@ -154,8 +154,11 @@ def files_of_model(cluster: Cluster, member: Member) -> list[tuple[str, str]]:
     return [(key, path) for key, path in named if key not in member.wanted.config and path not in provided]
 
 
-def compare(cluster: Cluster, member: Member, adopted_text: str, created: list[str]) -> dict[str, Any]:
-    """The texts of a node's files, and the names of those that differ on its host. `created` has the files that create-secrets has written."""
+def compare(cluster: Cluster, member: Member, adopted_text: str, adopted_secrets: str, created: list[str]) -> dict[str, Any]:
+    """The texts of a node's files, and the names of those that differ on its host. `created` has the files that create-secrets has written.
+
+    `adopted_secrets` is the secrets.properties of an adopted node that reads the password of its metrics there.
+    """
     secrets = cluster.secrets
     names = OF_SECRETS if cluster.uses_secrets else ()
     texts = {name: secrets.text(f"hosts/{member.host}/{name}") for name in names}
@@ -165,6 +168,8 @@ def compare(cluster: Cluster, member: Member, adopted_text: str, created: list[s
         changed_keys = sorted({key for key, _ in properties.parse(whole).items() ^ properties.parse(adopted_text).items()})
         # Only the node knows what else its secrets.properties has.
         texts = {name: text for name, text in texts.items() if name != "secrets.properties" or name not in member.found.sums}
+        edited = properties.edit(adopted_secrets, {"metrics": secrets.metrics_password()})
+        texts |= {"secrets.properties": edited} if adopted_secrets and edited != adopted_secrets else {}
         texts |= {"server.properties": whole} if whole != adopted_text or member.model else {}
     else:
         texts["server.properties"], secret, whole = render(cluster, member)

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any
 
-from . import files
+from . import files, properties
 from .certificates import expires_within
 from .cluster import Cluster, Member
 from .node_config import NodeConfig
@@ -306,6 +306,8 @@ def questions(cluster: Cluster, member: Member) -> Iterator[str]:
     """The changes that a slip or an old copy of the secrets could have caused."""
     if cluster.playbook in APPLYING:
         yield from about_keys(cluster, member)
+        if cluster.is_adopted and cluster.uses_secrets:
+            yield from about_metrics_password(cluster, member)
     if cluster.playbook in (*APPLYING, "renew_certificates") and cluster.uses_secrets:
         for name, source in {"ca.pem": "ca.pem", "node.pem": f"hosts/{member.host}/node.pem"}.items():
             if 0 < cluster.secrets.issued_at(source) < member.found.issued[name] and not is_renewed(cluster, member, source):
@@ -373,28 +375,16 @@ def disappearing_keys(cluster: Cluster, member: Member) -> Iterator[str]:
             yield f"{key}={value}"
 
 
-def warnings(cluster: Cluster) -> Iterator[str]:
-    """What the operator should know before the run goes on."""
-    yield from about_metrics_password(cluster)
-    yield from about_voters(cluster)
-
-
-def about_metrics_password(cluster: Cluster) -> Iterator[str]:
-    """An adopted node keeps its secrets.properties, which may have other secrets too."""
-    if cluster.playbook not in APPLYING or not cluster.is_adopted or not cluster.uses_secrets:
-        return
+def about_metrics_password(cluster: Cluster, member: Member) -> Iterator[str]:
+    """Somebody may have changed the password on an adopted node, and not in the secrets."""
     secrets = cluster.secrets
-    checksum = hashlib.sha256(secrets.text("prometheus/password").rstrip("\r\n").encode()).hexdigest()
-    differing = [it.name for it in cluster.reached if it.found.metrics_password not in ("", checksum)]
-    if differing:
-        yield (
-            f"{secrets.directory}/prometheus/password is not applied to {', '.join(differing)}, because an adopted node keeps its secrets.properties. "
-            f"After this run, copy the line `metrics` of {secrets.directory}/hosts/HOST/secrets.properties into that file, and run configure."
-        )
+    recorded = properties.parse(secrets.text(f"hosts/{member.host}/secrets.properties")).get("metrics", "")
+    if member.found.metrics_password not in ["", *(hashlib.sha256(it.encode()).hexdigest() for it in (secrets.metrics_password(), recorded))]:
+        yield f"{member.name} has another password for the metrics than {secrets.directory}/prometheus/password, which may be old. It would be replaced."
 
 
-def about_voters(cluster: Cluster) -> Iterator[str]:
-    """An even number of voters gains nothing."""
+def warnings(cluster: Cluster) -> Iterator[str]:
+    """What the operator should know before the run goes on. An even number of voters gains nothing."""
     now = set(cluster.voters)
     if cluster.playbook == "remove_node":
         voters = now - {cluster.member(cluster.members[0].wanted.remove).id}

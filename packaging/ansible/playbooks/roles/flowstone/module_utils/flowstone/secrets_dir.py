@@ -58,6 +58,10 @@ class Secrets:
             raise RefusalError(f"{path} must have one line, without control characters, and without a blank at either end.")
         return password
 
+    def metrics_password(self) -> str:
+        """The password with which Prometheus scrapes the nodes."""
+        return self.text("prometheus/password").rstrip("\r\n")
+
     def password_of_clients(self, user: str) -> str | None:
         """The password that the last run has written into clients/USER.properties."""
         found = re.search(r' password="(.*)";', properties.parse(self.text(f"clients/{user}.properties")).get("sasl.jaas.config", ""))
