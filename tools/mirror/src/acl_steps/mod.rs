@@ -7,7 +7,7 @@
 //! - Nobody gets the right to write to a copy, unless everybody had that right.
 //! - An ACL counts as removed only if this source has had it. A source that has lost its metadata has not.
 //! - The first site may have revoked an ALLOW that its copy still had at the promotion. A topic with the ACLs of a backup does
-//!   not get that ALLOW back. For any other topic it is [`AclSteps::doubtful`], and the return asks.
+//!   not get that ALLOW back. For any other topic it is [`AclSteps::doubtful`], and the return names it.
 
 mod cluster;
 mod entries;

@@ -273,9 +273,8 @@ def test_a_rebuilt_topic_costs_no_reader(sites: Sites, new_mirror: NewMirror, na
     catch_up(mirror).rows("promote --to b --all --force")
     a.cli(f"topics delete {topic}")
     a.cli(f"acls remove --principal User:clerk --operation Read --topic {topic} --yes")
-    said = mirror.fails("return --to a --all --yes", 0)
+    said = fail_back(mirror)
     assert ("only b has the ACL ALLOW User:clerk Read" in said, "may have been revoked" in said) == (has_rule, not has_rule)
-    fail_back(mirror)
     assert (a.acls(topic), b.acls(topic)) == ([] if has_rule else readers, readers)
 
 

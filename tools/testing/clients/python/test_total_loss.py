@@ -396,9 +396,7 @@ def test_the_copy_keeps_its_acls_and_gives_them_to_the_rebuilt_site(plant: Plant
     assert cloud.acls("--topic history") == READERS
     produce(cloud.host, "history", LATER)
     assert [row["state"] for row in mirror.rows("return --to plant history --dry-run")] == ["can return"]
-    assert "ALLOW User:clerk Read" in mirror.fails("return --to plant history", 1).partition("may have been revoked")[2]
-    assert plant.acls("--topic history") == []
-    mirror.rows("return --to plant history --yes")
+    assert "ALLOW User:clerk Read" in mirror.fails("return --to plant history", 0).partition("may have been revoked")[2]
     if not keeps_id:
         mirror.start()
     mirror.rows("promote --to plant history")

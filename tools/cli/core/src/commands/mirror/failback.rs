@@ -2,8 +2,8 @@
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use flowstone_client::Error;
 use flowstone_client::mirror::SCHEMAS;
-use flowstone_client::{Acl, Error};
 use flowstone_mirror::{Clients, Forks, ReturnPlan, Step, Surveyed, fork_topic};
 use flowstone_runtime::block_on;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -28,8 +28,8 @@ the promoted topic lacks. They are moved into the topic mm2-fork.TOPIC.internal.
 deleted and created again, so stop its clients first. After a failure, the same command continues.
 An original gets the configs and ACLs that were changed since the promotion, but never a shorter retention.
 A site that was rebuilt gets the whole topic, or the records that follow `flowstone backup restore --read-only`.
-The command prints the ACLs that differ. It asks before it deletes a topic, before it revives a deleted one,
-before it gives back an ACL that may have been revoked, and after a drill.
+The command prints the ACLs that differ, and each ACL that it gives back although it may have been revoked.
+It asks before it deletes a topic, before it revives a deleted one, and after a drill.
 
 Examples:
   flowstone mirror return -c mm2.properties --to plant --all")]
@@ -79,7 +79,6 @@ impl Return {
                 table
             };
             let mut table = new_table();
-            let mut doubtful = Vec::new();
             for of_flow in wanted.chunk_by_mut(Planned::has_flow_of) {
                 let flow = of_flow[0].flow;
                 let mut clients = of_flow[0].flow.clients();
@@ -89,13 +88,14 @@ impl Return {
                 let topics: Vec<_> = of_flow.iter().map(|it| &it.topic).collect();
                 flow.acl_notes(&mut clients, &topics).await.iter().for_each(note);
                 note_plan(flow, &flow.differences(&mut clients, &topics).await?);
-                doubtful.extend(flow.doubtful_acls(&mut clients, &topics).await?);
-            }
-            for acl in &doubtful {
-                note(format!("this ACL may have been revoked before the promotion: {acl}"));
+                for acl in flow.doubtful_acls(&mut clients, &topics).await? {
+                    note(format!(
+                        "this ACL comes back, but may have been revoked before the promotion: {acl}. If so, remove it from both topics"
+                    ));
+                }
             }
             let plans = || wanted.iter().map(|it| &it.plan);
-            if self.is_confirmed(&wanted, &doubtful, &table)? {
+            if self.is_confirmed(&wanted, &table)? {
                 let mut obstacles: Vec<String> =
                     plans().flat_map(|it| it.obstacles.clone()).collect();
                 let mut target = flows[0].clients().1;
@@ -176,15 +176,9 @@ impl Return {
         Ok(found)
     }
 
-    /// Asks if a deleted topic comes back, if a topic is deleted and created again, if a drill has promoted its copy, or if it
-    /// gets `doubtful` ACLs.
-    fn is_confirmed(
-        &self,
-        wanted: &[Planned<'_>],
-        doubtful: &[Acl],
-        table: &Table,
-    ) -> anyhow::Result<bool> {
-        let sentence = |is_meant: &dyn Fn(&Planned<'_>) -> bool, fate: &str, remark: &str| {
+    /// Asks if a deleted topic comes back, if a topic is deleted and created again, or if a drill has promoted its copy.
+    fn is_confirmed(&self, wanted: &[Planned<'_>], table: &Table) -> anyhow::Result<bool> {
+        let sentence = |is_meant: fn(&Planned<'_>) -> bool, fate: &str, remark: &str| {
             let topics: Vec<_> = wanted.iter().filter(|it| is_meant(it)).collect();
             let alias = &topics.first()?.flow.config.target.alias;
             let names: Vec<&str> = topics.iter().map(|it| &*it.topic.name).collect();
@@ -192,29 +186,24 @@ impl Return {
         };
         let consequences = [
             sentence(
-                &|it| it.topic.returns_after_drill(),
+                |it| it.topic.returns_after_drill(),
                 "will refuse their producers, and get the records of a drill",
                 "To end a drill, delete the promoted topics instead.",
             ),
             sentence(
-                &|it| it.is_deleted,
+                |it| it.is_deleted,
                 "were deleted there, and will get their records back",
                 "To keep them deleted, delete the promoted topics first.",
             ),
             sentence(
-                &|it| it.plan.recreates,
+                |it| it.plan.recreates,
                 "will be deleted and created again",
                 "Their records beyond a fork move into the fork topic.",
             ),
             sentence(
-                &|it| it.plan.recreates && it.topic.name == SCHEMAS,
+                |it| it.plan.recreates && it.topic.name == SCHEMAS,
                 "will lose their newest schemas",
                 "Records of any topic that name them are unreadable until you import them (\"Lost schemas\" in docs/schema-registry.md).",
-            ),
-            sentence(
-                &|it| doubtful.iter().any(|acl| acl.resource_name == it.topic.name),
-                "will get the ACLs above that may have been revoked",
-                "To leave one out, first remove it from the promoted topic.",
             ),
         ];
         let consequences: Vec<String> = consequences.into_iter().flatten().collect();
