@@ -80,7 +80,8 @@ class TestTheLifeOfACluster:
     def test_a_second_run_is_refused_while_the_first_runs(self, fleet):
         plays = "[{import_playbook: flowstone.cluster.upgrade}, {hosts: localhost, gather_facts: false, tasks: [wait_for: {path: /run/go}]}]"
         first = f"{ANSIBLE}/ansible-playbook -i inventory.yml --limit {name(3)},localhost slow.yml"
-        fleet.run(f"echo '{plays}' >slow.yml; systemd-run --same-dir --setenv=LANG=C.UTF-8 {first}")
+        # The processes that release the leases outlive the playbook.
+        fleet.run(f"echo '{plays}' >slow.yml; systemd-run --same-dir --setenv=LANG=C.UTF-8 --property=KillMode=process {first}")
         until(lambda: fleet.each("cat /run/flowstone-playbook", [3]) != [""])
         assert "runs on this cluster" in fleet.refusal("configure")
         fleet.run("touch /run/go")
