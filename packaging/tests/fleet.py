@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import manual
@@ -21,14 +22,15 @@ PROCESS = "systemctl show --value -p InvocationID flowstone"
 class Fleet:
     """The administrator's directory, with everything that Ansible has printed."""
 
-    def __init__(self, hosts: Hosts) -> None:
-        """It begins with the inventory of docs/install.md, without disks."""
+    def __init__(self, hosts: Hosts, deb: Path | None = None) -> None:
+        """It begins with the inventory of docs/install.md, without disks. `deb` replaces that page's package, also on the computer."""
         self.hosts, self.run, self.said = hosts, hosts.run, ""
         self.install, self.options = block("ansible-playbook").strip(), "-vvv --diff"
         # The longest wait of the application in each step, in seconds.
         self.gaps: dict[str, float] = {}
-        manual.install_the_command(hosts)
-        self.write(re.sub(".*flowstone_disks.*\n", "", block("flowstone_node_id")))
+        manual.install_the_command(hosts, deb)
+        inventory = re.sub(".*flowstone_disks.*\n", "", block("flowstone_node_id"))
+        self.write(re.sub(r"\S+\.deb", deb.name, inventory) if deb else inventory)
 
     def write(self, inventory: str) -> None:
         """Replaces the inventory."""

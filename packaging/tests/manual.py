@@ -5,6 +5,7 @@ import os
 import re
 import shlex
 import shutil
+from pathlib import Path
 
 import pytest  # type: ignore[import-not-found]
 from folders import REPO
@@ -13,7 +14,7 @@ from quick_build import packages
 from ssh_hosts import ANSIBLE, Hosts, name
 
 PAGE = REPO / "docs/install.md"
-# Later than each release. The page's inventory names it.
+# The page's inventory names it.
 VERSION = "0.4.0"
 
 needs_hosts = pytest.mark.skipif(
@@ -40,9 +41,10 @@ def over_ssh(number: int, script: str) -> str:
     return f"ssh {name(number)} {shlex.quote(f'bash -ec {shlex.quote(script)}')}"
 
 
-def install_the_command(hosts: Hosts) -> None:
-    """Steps 1 and 2."""
-    hosts.run(f"cp {packages(VERSION)['flowstone.deb']} .\n" + block("systemctl disable"))
+def install_the_command(hosts: Hosts, deb: Path | None = None) -> None:
+    """Steps 1 and 2, with the package of this source or with another one."""
+    deb = deb or packages(VERSION)["flowstone.deb"]
+    hosts.run(f"cp {deb} .\n" + block("systemctl disable").replace("flowstone_*", deb.name.split("_")[0] + "_*"))
 
 
 def connect(hosts: Hosts) -> None:

@@ -18,7 +18,7 @@ mount -t tmpfs none "$1"
 cd "$1"
 shift
 mkdir upper work root
-mount -t overlay overlay -o "lowerdir=/,upperdir=upper,workdir=work" root
+mount -t overlay overlay -o "lowerdir=$SYSTEM,upperdir=upper,workdir=work" root
 # Installing a package would index all manual pages of this machine, and images of containers forbid packages to start services.
 rm -f root/var/lib/man-db/auto-update root/usr/sbin/policy-rc.d
 for cgroup in $CGROUPS; do mkdir "$cgroup"; echo $$ >"$cgroup/cgroup.procs"; done
@@ -41,16 +41,17 @@ def new_cgroups() -> list[Path]:
 class ScratchRoot:
     """The system, as long as the `with` block lasts."""
 
-    def __init__(self, folder: Path, options: Sequence[str] = ()) -> None:
-        """`folder` is where its files are mounted; nobody else sees them. `options` are for systemd-nspawn."""
+    def __init__(self, folder: Path, options: Sequence[str] = (), system: Path | None = None) -> None:
+        """`folder` is where its files are mounted; nobody else sees them. `options` are for systemd-nspawn. `system` replaces this machine's files."""
         self.folder, self.options, self.cgroups = folder, options, new_cgroups()
+        self.system = system or Path("/")
         self.init = ""
 
     def __enter__(self) -> Self:
         """Boots it."""
         self.folder.mkdir(parents=True, exist_ok=True)
         command = ["unshare", "--mount", "bash", "-c", SET_UP, "bash", str(self.folder), *self.options]
-        env = os.environ | {"CGROUPS": " ".join(map(str, self.cgroups))}
+        env = os.environ | {"CGROUPS": " ".join(map(str, self.cgroups)), "SYSTEM": str(self.system)}
         self.process = subprocess.Popen(command, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         until = time.monotonic() + PATIENCE
         while time.monotonic() < until and self.process.poll() is None:

@@ -7,6 +7,7 @@ Their network is not connected to this machine's, and they cannot change this ma
 import argparse
 import os
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -24,11 +25,12 @@ from scratch_root import ScratchRoot
 ANSIBLE = BUILD / "clients/ansible/bin"
 LOGIN = BUILD / "tools/login"
 USER, KEY, ADMINISTRATOR = "ops", "/root/.ssh/id_ed25519", 100
+DEBIAN_PACKAGES = "systemd-sysv,dbus,iproute2,openssh-server,sudo,openssl,python3-apt,ansible-core"
 # Runs its argument on the computer, in the administrator's directory and environment.
 SHELL = f"cd /root/cluster; exec env -i HOME=/root LANG=C.UTF-8 TERM=dumb PATH={ANSIBLE}:/usr/sbin:/usr/bin bash -ec"
 
 COMMON = f"""
-cp -r --preserve=mode {LOGIN}/usr {LOGIN}/etc /
+[ -x /usr/sbin/sshd ] && [ -x /usr/bin/sudo ] || cp -r --preserve=mode {LOGIN}/usr {LOGIN}/etc /
 # Without a network, the lists of packages only cost time.
 rm -rf /var/lib/apt/lists/* /etc/apt/sources.list /etc/apt/sources.list.d/* /etc/apt/apt.conf.d/*
 ip address add $ADDRESS/24 dev lan; ip link set lan up
@@ -79,6 +81,17 @@ def killed_at(task: str) -> list[str]:
     return [*OWN_PROCESSES, "bash", "-c", UNTIL_TASK, task]
 
 
+def debian(suite: str) -> Path:
+    """The files of a small Debian with Ansible; made if they are not there. That needs mmdebstrap, and takes one or two minutes."""
+    folder = BUILD / "tools" / f"debian-{suite}"
+    if not folder.exists():
+        new = folder.with_suffix(".new")
+        shutil.rmtree(new, ignore_errors=True)
+        subprocess.run(["mmdebstrap", "--quiet", "--variant=minbase", f"--include={DEBIAN_PACKAGES}", suite, new], stdin=subprocess.DEVNULL, check=True)
+        new.rename(folder)
+    return folder
+
+
 def name(number: int) -> str:
     """The name of a server."""
     return f"n{number}.example.com"
@@ -92,11 +105,15 @@ def address(number: int) -> str:
 class Hosts:
     """The servers by their numbers, and the computer, as long as the `with` block lasts."""
 
-    def __init__(self, folder: Path, count: int, options: Sequence[str] = ()) -> None:
-        """Only the computer sees the repository and the build directory as they change. `options` are for each server's systemd-nspawn."""
-        self.computer = ScratchRoot(folder / "computer", ["--machine=computer", f"--bind-ro={REPO}", f"--bind-ro={BUILD}"])
+    def __init__(self, folder: Path, count: int, options: Sequence[str] = (), system: Path | None = None) -> None:
+        """Only the computer sees the repository and the build directory as they change. `options` are for each server's systemd-nspawn.
+
+        With a `system`, all hosts have its files in place of this machine's, and the computer uses its Ansible.
+        """
+        hidden = [f"--tmpfs={ANSIBLE}"] if system else []
+        self.computer = ScratchRoot(folder / "computer", ["--machine=computer", f"--bind-ro={REPO}", f"--bind-ro={BUILD}", *hidden], system)
         shared = [f"--bind-ro={LOGIN}", *options]
-        self.servers = {number: ScratchRoot(folder / str(number), [f"--machine=n{number}", *shared]) for number in range(1, count + 1)}
+        self.servers = {number: ScratchRoot(folder / str(number), [f"--machine=n{number}", *shared], system) for number in range(1, count + 1)}
 
     def __enter__(self) -> Self:
         """Boots and connects them."""

@@ -14,8 +14,8 @@ from fleet import ADMIN, PROCESS, Fleet
 from folders import PACKAGING
 from manual import VERSION, block, needs_hosts, over_ssh
 from observed import until
-from quick_build import packages, released_packages
-from ssh_hosts import ANSIBLE, Hosts, address, name
+from quick_build import AFTER_ALL_RELEASES, RELEASED, packages, released_packages
+from ssh_hosts import ANSIBLE, Hosts, address, debian, name
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -318,23 +318,16 @@ class TestAClusterThatWasMadeByHand:
 @pytest.mark.whole
 @needs_hosts
 def test_a_cluster_of_the_last_release_is_upgraded_under_load(tmp_path):
+    """The release's own playbook installs it. Only flowstone_package changes in the inventory."""
     with Hosts(tmp_path, 3) as hosts:
-        fleet = Fleet(hosts)
-        hosts.run(block("create-secrets").replace("create-secrets", "create-secrets --user shop") + f"cp {released_packages('0.3.0')['flowstone.deb']} old.deb")
-        # That release takes passwords only on the command line, and cannot connect with the node's credentials.
-        logins = hosts.run("cat secrets/users.properties; echo admin=$(cat secrets/clients/admin.password)").split()
-        users = " ".join(f"-S 'SCRAM-SHA-512=[name={line.replace('=', ',password=')}]'" for line in logins)
-        voters = ",".join(f"{number}@{name(number)}:9093:{number}EXY6aqzQY-32P5TStzaFg" for number in hosts.servers)
-        for number in hosts.servers:
-            hosts.run(f"scp -r old.deb /usr/share/flowstone/secured.properties secrets/hosts/{name(number)} {name(number)}:")
-            steps = manual.of_host(number, block("host tune")).replace("flowstone_*_amd64.deb", "old.deb").replace("/usr/share/flowstone/", "")
-            steps += f"cd /etc/flowstone; sudo -u flowstone flowstone format -c server.properties -t $(sudo cat cluster-id) -I {voters} {users}"
-            hosts.run(over_ssh(number, f"{steps}; sudo systemctl start --no-block flowstone"))
+        old, new = released_packages([*RELEASED][-1])["flowstone.deb"], packages(AFTER_ALL_RELEASES)["flowstone.deb"]
+        fleet = Fleet(hosts, old)
+        fleet.play("install")
         manual.connect(hosts)
-        fleet.ask("users set shop --password-file secrets/clients/shop.password")
-        fleet.ask("acls add --principal User:shop --operation All --topic orders --group shop")
+        hosts.run(f"dpkg -i {new}")
+        fleet.write(fleet.inventory.replace(old.name, str(new)))
         before = fleet.each(PROCESS + "; cat /etc/flowstone/*")
-        assert fleet.play("upgrade --check") == {"Copy the package", "Hold the deb"}
+        assert fleet.play("upgrade --check") == {"Copy the package"}
         assert fleet.each(PROCESS + "; cat /etc/flowstone/*") == before
 
         with fleet.load("upgrade"):
@@ -342,7 +335,20 @@ def test_a_cluster_of_the_last_release_is_upgraded_under_load(tmp_path):
             fleet.play("upgrade")
         assert fleet.each("cksum </proc/$(pidof flowstoned)/exe") == 3 * [hosts.run("cksum </usr/bin/flowstoned")]
         assert fleet.each("cat /etc/flowstone/*") == [it.split("\n", 1)[1] for it in before]
-        assert fleet.play("upgrade") == set()
+        assert fleet.play("upgrade") == fleet.play("configure") == set()
+
+
+@pytest.mark.whole
+@needs_hosts
+@pytest.mark.skipif(not shutil.which("mmdebstrap"), reason="needs mmdebstrap")
+def test_a_node_is_installed_on_debian_13_with_the_ansible_of_that_system(tmp_path):
+    with Hosts(tmp_path, 1, system=debian("trixie")) as hosts:
+        fleet = Fleet(hosts)
+        fleet.write(re.sub(".*flowstone_node_id: [23].*\n", "", fleet.inventory))
+        fleet.play("install")
+        manual.connect(hosts)
+        assert fleet.each("cut -d . -f 1 /etc/debian_version", [1]) == ["13\n"]
+        assert fleet.play("install") == set()
 
 
 @pytest.mark.whole
@@ -367,7 +373,7 @@ def test_a_dedicated_controller_and_a_broker_are_installed_from_the_rpm(tmp_path
         manual.connect(hosts)
 
         before = fleet.each(PROCESS, [1, 2])
-        fleet.write(fleet.inventory.replace(str(rpm), str(packages("0.4.1")["flowstone.rpm"])).replace("hours: 72", "hours: 48"))
+        fleet.write(fleet.inventory.replace(str(rpm), str(packages(AFTER_ALL_RELEASES)["flowstone.rpm"])).replace("hours: 72", "hours: 48"))
         assert "Install the rpm" in fleet.play("upgrade")
         assert "Start or restart the service" in fleet.play("configure")
         assert "Wait until the node serves the certificate" in fleet.play("renew_certificates")

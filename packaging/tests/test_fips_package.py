@@ -1,12 +1,16 @@
 """The package flowstone-fips, from the programs of tools/testing/clients/fips.py, under a systemd of its own."""
 
 import os
+import re
 import shutil
 import subprocess
 
+import manual
 import pytest
-from quick_build import BUILD, build
+from fleet import Fleet
+from quick_build import BUILD, FOLDER, build
 from scratch_root import ScratchRoot
+from ssh_hosts import Hosts
 
 APPROVED = "fips: approved (OpenSSL FIPS Provider 3.1.2, certificate #4985)"
 FORMAT = "runuser -u flowstone -- flowstone format --standalone -t $(flowstone random-uuid) -c /etc/flowstone/server.properties"
@@ -20,8 +24,8 @@ pytestmark = [
 
 
 @pytest.fixture(scope="module")
-def packages(tmp_path_factory):
-    return build(tmp_path_factory.mktemp("packages"), "0.1.0", is_fips=True)
+def packages():
+    return build(FOLDER / "fips", "0.1.0", is_fips=True)
 
 
 def test_it_conflicts_with_the_other_build(packages):
@@ -48,3 +52,15 @@ def test_the_node_runs_with_the_module_and_only_with_it(packages, tmp_path, kind
 
         root.run(f"{remove} flowstone-fips")
         root.run("test ! -e /etc/flowstone/openssl.cnf; test ! -e /usr/lib/flowstone; test -e /var/lib/flowstone/data/meta.properties")
+
+
+@manual.needs_hosts
+def test_the_playbook_installs_a_secured_cluster_with_it(packages, tmp_path):
+    with Hosts(tmp_path, 2) as hosts:
+        fleet = Fleet(hosts, packages["flowstone-fips.deb"])
+        fleet.write(re.sub(".*flowstone_node_id: [23].*\n", "", fleet.inventory))
+        fleet.add_host(2, ", flowstone_roles: [broker]")
+        fleet.play("install")
+        manual.connect(hosts)
+        fleet.each("grep -q /usr/lib/flowstone/fips.so /proc/$(pidof flowstoned)/maps; apt-mark showhold | grep -x flowstone-fips", [1, 2])
+        assert fleet.play("install") == set()
