@@ -197,6 +197,7 @@ fn run(
     json: Option<PathBuf>,
 ) -> anyhow::Result<bool> {
     let chosen = choose(ids, size.quick)?;
+    stage::make_mounts_private()?;
     let own = std::env::current_exe().context("where is this program?")?;
     let beside = Some(own.with_file_name("flowstoned")).filter(|it| it.is_file());
     let flowstoned =

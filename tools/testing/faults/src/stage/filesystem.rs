@@ -5,7 +5,7 @@
 //! had stopped. What was written directly into blocks that the file system knew is in the image; a disk
 //! that forgets what its own cache held is not played. Invariant: dropped, it leaves no mount and no
 //! device behind.
-#![allow(unsafe_code, reason = "an ioctl that rustix does not name; see cut_power")]
+#![allow(unsafe_code, reason = "an ioctl that rustix does not name, and unshare")]
 
 use std::cell::Cell;
 use std::fmt;
@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use rustix::fs::statvfs;
 use rustix::ioctl::{Setter, ioctl, opcode};
+use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 use super::disk::Disk;
 
@@ -212,6 +213,17 @@ pub(super) fn unmount(mount: &Path) -> anyhow::Result<()> {
 
 pub(super) fn text(path: &Path) -> String {
     path.display().to_string()
+}
+
+/// A container that starts meanwhile would copy the mount of a scenario. The file system would then outlive its power cut, and
+/// be mounted again in its failed state. Call this before the first thread starts. It does nothing without root.
+pub fn make_mounts_private() -> anyhow::Result<()> {
+    // SAFETY: only `UnshareFlags::FILES` would make file descriptors invalid.
+    match unsafe { unshare_unsafe(UnshareFlags::NEWNS) } {
+        Ok(()) => run("mount", &["--make-rprivate", "/"]).map(drop),
+        Err(rustix::io::Errno::PERM) => Ok(()),
+        Err(why) => Err(why).context("cannot make a mount namespace"),
+    }
 }
 
 /// Runs a tool to its end; what it printed.

@@ -20,7 +20,7 @@ pub use cluster::{CLUSTER_ID, Cluster, Layout, PATIENCE};
 pub use daemon::{Daemon, Launch};
 pub use disk::AfterFailure;
 pub use encrypted::EncryptedDrive;
-pub use filesystem::{FileSystem, Kind, run};
+pub use filesystem::{FileSystem, Kind, make_mounts_private, run};
 pub use flowstone_random::Random;
 pub use latency::{LatencyDrive, Quota};
 pub use network::{CLIENTS, Network, Rule};
