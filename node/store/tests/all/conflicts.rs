@@ -6,10 +6,13 @@ use std::time::Duration;
 
 use crate::common::*;
 use crate::repair::{Replica, spoil};
+use flowstone_log::repair::Fetched;
 use flowstone_runtime::sim::{Control, DiskFaults, MachineId};
 use flowstone_runtime::{deadline, fs, now, sleep, spawn, wall_clock};
-use flowstone_store::{Compaction, Durability, Log, LogConfig, LogDir, Store, StoreConfig};
-use flowstone_types::{Offset, TombstoneState, Uuid};
+use flowstone_store::{
+    Compaction, Durability, Log, LogConfig, LogDir, Sources, Store, StoreConfig,
+};
+use flowstone_types::{NodeId, Offset, TombstoneState, Uuid};
 
 const STALL: Duration = Duration::from_mins(1);
 const SEGMENT_BYTES: usize = 20_000;
@@ -22,6 +25,23 @@ struct Node {
     ear: Rc<Ear>,
     /// `None` if the disk holds up nothing.
     disk: Option<(Control, MachineId)>,
+}
+
+/// A replica that notes whether a repair has fetched from it.
+struct Watched {
+    replica: Replica,
+    was_asked: Cell<bool>,
+}
+
+impl Sources for Watched {
+    fn brokers(&self) -> Vec<NodeId> {
+        self.replica.brokers()
+    }
+
+    async fn fetch(&self, broker: NodeId, from: Offset) -> Result<Fetched, String> {
+        self.was_asked.set(true);
+        self.replica.fetch(broker, from).await
+    }
 }
 
 /// `second` ends after `first` on a healthy disk, and does not end while the disk holds up `first`.
@@ -232,6 +252,23 @@ fn an_acknowledgement_waits_for_a_flush() {
     );
 }
 
+/// The batch reaches the page cache at once, but `flush.messages` asks for its flush.
+#[test]
+fn a_written_batch_waits_for_the_flush_that_it_asks_for() {
+    check(
+        async |it| {
+            it.write_as(Durability::Written).await;
+            sleep(Duration::from_secs(1)).await;
+            it.log.reconfigure(LogConfig { flush_messages: 1, ..*it.log.config() }.into());
+            if let Some((control, machine)) = &it.disk {
+                let faults = DiskFaults { sync_latency: (STALL, STALL), ..DiskFaults::default() };
+                control.set_disk_faults(*machine, faults);
+            }
+        },
+        Node::commit,
+    );
+}
+
 #[test]
 fn a_flush_waits_for_a_flush() {
     check(
@@ -354,9 +391,10 @@ fn a_repair_waits_for_a_pass() {
             it.begin(Node::clean).await;
         },
         async |it| {
-            let copy = it.damage().await;
-            while !it.log.damage().is_empty() {
-                it.log.repair(&copy, 1 << 20).await;
+            // The end of a repair would also wait for the pass's read. So this waits for its first fetch.
+            let copy = Watched { replica: it.damage().await, was_asked: Cell::new(false) };
+            while !copy.was_asked.get() {
+                let _ = deadline(now().after(STALL / 4), it.log.repair(&copy, 1 << 20)).await;
                 sleep(Duration::from_secs(1)).await;
             }
         },
