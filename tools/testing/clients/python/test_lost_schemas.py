@@ -66,6 +66,19 @@ def test_no_id_is_given_out_again(new_broker: Callable[..., Broker], loss: str, 
     assert "_schemas may have lost schemas" in broker.log.read_text()
 
 
+@pytest.mark.jvm
+def test_the_highest_id_outlasts_a_run_of_kafka(new_broker: Callable[..., Broker]) -> None:
+    registry = Registry(new_broker)
+    broker = registry.broker
+    assert [registry.register("a", "A"), registry.register("b", "B")] == [1, 2]
+    broker.stop()
+    kafka = new_broker(kind=Kafka, data=broker.data).start()
+    Command(kafka.bootstrap, *PATIENT)("topics delete _schemas --yes")
+    kafka.stop()
+    broker.start()
+    assert registry.register("c", "C") > 2
+
+
 def test_the_procedure_of_the_manual(new_broker: Callable[..., Broker], tmp_path: Path) -> None:
     registry = Registry(new_broker)
     registry.register("z-part", "Part")
