@@ -405,11 +405,13 @@ impl Loader<'_> {
                 .await
                 .map_err(StorageError::io(Action::Write, &path))?;
         }
-        if doubtful > 0 || segment.bytes < planned.file_bytes {
+        if is_last || self.is_distrusted || segment.bytes < planned.file_bytes {
             // Whole pages were written: the file may even be longer now than it was. And where a flush
             // failed, the file's size may be lost: the next flush speaks of it only if it changed.
+            // An empty file may grow only beside a durable topic id. A distrusted log has just written its id again.
+            let may_grow = segment.bytes > 0 || self.is_distrusted;
             let resize = async {
-                if segment.bytes == planned.file_bytes && segment.bytes > 0 {
+                if segment.bytes == planned.file_bytes && may_grow {
                     file.set_len(segment.bytes + 1).await?;
                 }
                 file.set_len(segment.bytes).await

@@ -18,8 +18,9 @@ fn the_first_seeds_pass() {
 /// the only segment removed before the next one was there; 291, a new end before the first segment; 391, epochs that went
 /// with an unstored segment; 1348, a recovery point that a failed truncation raised again; 2267, an epoch without batches
 /// that came back; 3928, a read below the log's start; 5235, a checkpoint that lacked the epochs of several segments; 396, the
-/// last segment removed, a kill, and a power cut that brought it back; 838, a high watermark that was stored before the new start.
+/// last segment removed, a kill, and a power cut that brought it back; 838, a high watermark that was stored before the new start;
+/// 652, a cut to no bytes whose flush failed, and a power cut after the next start that undid it.
 #[test]
 fn the_seeds_that_found_something_pass() {
-    pass_each(play, &[10, 13, 14, 46, 58, 291, 391, 396, 838, 1348, 2267, 3928, 5235]);
+    pass_each(play, &[10, 13, 14, 46, 58, 291, 391, 396, 652, 838, 1348, 2267, 3928, 5235]);
 }
