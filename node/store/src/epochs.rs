@@ -1,8 +1,8 @@
 //! Leader epochs that the checkpoint of a log lacks, or has too many of: corrected by its batches.
 //!
 //! Separate from recovery, which takes the epochs of what it reads again. The checkpoint is written when a segment is
-//! stored. If a crash came before that and the segment was believed all the same, or retention took it while it waited
-//! for space, the checkpoint lacks the epochs that began there. The next one that it knows then starts with a later
+//! stored. If a crash came before that and the segment was believed all the same,
+//! the checkpoint lacks the epochs that began there. The next one that it knows then starts with a later
 //! segment. So only the segment before such a start is looked at: one read, where it is right. Where it is not, the one
 //! before it is looked at, too.
 
@@ -69,6 +69,10 @@ async fn look(
     let mut before = None;
     let file = (segment.base, segment.bytes);
     each_header(path, file, near_end, |header| before = last.replace(header)).await?;
+    if before.is_none() && near_end > 0 && last.is_some_and(|last| epochs.contradict(&last)) {
+        // The batch before the last one decides, and the index has skipped it.
+        each_header(path, file, 0, |header| before = last.replace(header)).await?;
+    }
     let is_missing =
         |it: &BatchHeader| (epochs.of(it.base_offset)..epochs.of(next)).contains(&it.leader_epoch);
     let last =

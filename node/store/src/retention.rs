@@ -197,7 +197,7 @@ async fn forget(log: &Rc<Inner>, count: usize) -> Result<(), ReadError> {
     let count =
         state.core.sealed()[..count].iter().take_while(|segment| segment.base < kept).count();
     let gone: Vec<Offset> = state.core.forget(count).iter().map(|s| s.base).collect();
-    state.sealing.retain(|base, _| !gone.contains(base));
+    state.forget_unstored(&gone);
     let start = state.core.start();
     let local = state.core.local_start();
     drop(state);
@@ -250,14 +250,24 @@ async fn retire(log: &Inner, one_by_one: bool) -> Result<(), StorageError> {
         }
         assert!(!log.has_segment(base), "only a forgotten segment is removed");
         log.shard.forget_file(log.id, base);
-        // The batches first: without their indexes, all of the log would be read again after a crash.
-        for kind in FileKind::ALL.into_iter().rev() {
+        for kind in removal_order(one_by_one) {
             if retire_file(log, base, kind, due).await? && one_by_one {
                 flush_names(&log.path()).await?;
             }
         }
     }
     Ok(())
+}
+
+/// Below a stored log start, the batches go first: without their indexes, all of the log would be read again after a crash.
+/// Otherwise recovery would take indexes without their batches for a loss (`shortened.rs`). The batches need the snapshot.
+const fn removal_order(one_by_one: bool) -> [FileKind; 5] {
+    use FileKind::{Log, OffsetIndex, Snapshot, TimeIndex, TransactionIndex};
+    if one_by_one {
+        [OffsetIndex, TimeIndex, TransactionIndex, Log, Snapshot]
+    } else {
+        [Log, Snapshot, TransactionIndex, TimeIndex, OffsetIndex]
+    }
 }
 
 /// Renames one file of a segment, to be removed when `due`. Returns whether it was there.

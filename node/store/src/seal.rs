@@ -143,6 +143,16 @@ pub(crate) async fn store_files(path: &Path, sealed: &Sealed) -> Result<(), Stor
 }
 
 impl crate::log::State {
+    /// Gives up storing these oldest segments. The next segment stores the leader epochs that they were to store.
+    pub fn forget_unstored(&mut self, bases: &[Offset]) {
+        let gone = bases.iter().filter_map(|base| self.sealing.remove(base));
+        let Some(epochs) = gone.filter_map(|sealed| sealed.epochs.clone()).last() else { return };
+        match self.sealing.values_mut().next() {
+            Some(next) => _ = Rc::make_mut(next).epochs.get_or_insert(epochs),
+            None => self.core.epochs.mark_dirty(),
+        }
+    }
+
     /// The oldest segment that is flushed and not stored.
     fn next_to_store(&self) -> Option<Rc<Sealed>> {
         if !self.goes_on() {
