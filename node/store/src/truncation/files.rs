@@ -3,6 +3,7 @@
 //! Invariants:
 //! - The recovery point is lowered first, on stable storage: recovery takes a log that ends below it for damaged.
 //! - Segments go from the newest on, each on stable storage before the next: what is left never has a hole.
+//! - Epochs leave their checkpoint after their batches: recovery removes an epoch that is left, but may not find one that is missing.
 //! - Nothing of what belonged to removed batches (indexes, producer snapshots, epochs) is left to be taken for that of
 //!   later ones.
 
@@ -13,7 +14,7 @@ use flowstone_runtime::{fs, now};
 use flowstone_types::Offset;
 
 use super::History;
-use super::rest::Rest;
+use super::rest::{Rest, gap_before};
 use crate::error::{Action, StorageError};
 use crate::home::{segment_files, write_file};
 use crate::load::remove;
@@ -34,12 +35,6 @@ pub(super) async fn cut_to(
     };
     log.note_offsets(rest.end, start.min(rest.end), committed.min(to));
     log.log_dir().checkpoint().await?;
-    epochs.truncate_from_end(rest.end);
-    // Without this file, recovery reads the epochs from the batches. A new file for each log would use up the reserve of a full disk.
-    let file = log.path().join(names::EPOCHS);
-    if fs::exists(&file).await.map_err(StorageError::io(Action::Read, &file))? {
-        write_file(&log.path(), names::EPOCHS, epochs.encode()).await?;
-    }
     let files = segment_files(&log.path()).await?;
     let mut gone: Vec<Offset> = logs(&files).filter(|base| *base > segment).collect();
     gone.sort_unstable();
@@ -57,6 +52,12 @@ pub(super) async fn cut_to(
     remove(&log.path(), &stale).await?;
     if rest.is_made {
         log.cut_file(segment, rest.active.bytes).await?;
+    }
+    epochs.truncate_from_end(rest.end);
+    // Without this file, recovery reads the epochs from the batches. A new file for each log would use up the reserve of a full disk.
+    let file = log.path().join(names::EPOCHS);
+    if fs::exists(&file).await.map_err(StorageError::io(Action::Read, &file))? {
+        write_file(&log.path(), names::EPOCHS, epochs.encode()).await?;
     }
     if rest.end == to {
         return Ok(segment);
@@ -88,6 +89,7 @@ pub(super) async fn remove_all(
         let first = state.core.local_start().min(state.ends.flushed());
         (start, state.core.locate(first).base, state.core.has_remote_part())
     };
+    let start = gap_before(log, start).await.unwrap_or(start);
     // The new start is written before the recovery point, which must not be above it then.
     let anew = base.min(log_start);
     log.note_offsets(start.min(anew), start, start);

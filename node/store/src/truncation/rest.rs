@@ -42,6 +42,31 @@ pub(super) async fn find(log: &Rc<Inner>, to: Offset) -> Result<Rest, StorageErr
         let bytes = if is_written { state.writer.position } else { located.bytes };
         (located.base, bytes, !is_written || state.writer.created)
     };
+    let (active, end) = below(log, base, bytes, to).await?;
+    let mut producers = log.state.borrow().core.producers.clone();
+    if !producers.truncate(end) {
+        producers = producers_at(log, end).await?;
+    }
+    Ok(Rest { active, is_made, end, producers })
+}
+
+/// Where the gap begins, if `offset` is in one between two segments. A segment that cannot be read counts as having no gap.
+pub(super) async fn gap_before(log: &Rc<Inner>, offset: Offset) -> Option<Offset> {
+    let located = log.state.borrow().core.locate(offset);
+    if located.next.is_none() || located.base >= offset {
+        return None;
+    }
+    let (segment, end) = below(log, located.base, located.bytes, offset).await.ok()?;
+    (segment.bytes == located.bytes).then_some(end)
+}
+
+/// The batches below `to` of the segment with this base offset and size, and the offset after the last of them.
+async fn below(
+    log: &Rc<Inner>,
+    base: Offset,
+    bytes: u64,
+    to: Offset,
+) -> Result<(Active, Offset), StorageError> {
     let mut active = Active::new(base, wall_clock());
     let mut end = base;
     if bytes > 0 {
@@ -66,11 +91,7 @@ pub(super) async fn find(log: &Rc<Inner>, to: Offset) -> Result<Rest, StorageErr
             what: format!("the batches before offset {to} are not all there"),
         })?;
     }
-    let mut producers = log.state.borrow().core.producers.clone();
-    if !producers.truncate(end) {
-        producers = producers_at(log, end).await?;
-    }
-    Ok(Rest { active, is_made, end, producers })
+    Ok((active, end))
 }
 
 async fn scan(

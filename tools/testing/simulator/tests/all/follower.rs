@@ -19,8 +19,14 @@ fn the_first_seeds_pass() {
 /// with an unstored segment; 1348, a recovery point that a failed truncation raised again; 2267, an epoch without batches
 /// that came back; 3928, a read below the log's start; 5235, a checkpoint that lacked the epochs of several segments; 396, the
 /// last segment removed, a kill, and a power cut that brought it back; 838, a high watermark that was stored before the new start;
-/// 652, a cut to no bytes whose flush failed, and a power cut after the next start that undid it.
+/// 652, a cut to no bytes whose flush failed, and a power cut after the next start that undid it; 784, epochs that
+/// went with an expired segment before it was stored; 846, a kill between an expired segment's batches and its indexes on a
+/// full disk; 950, a kill after a truncation had removed the epochs, and before it removed their batches; 104, a
+/// kill while a log was emptied whose start was in a gap.
 #[test]
 fn the_seeds_that_found_something_pass() {
-    pass_each(play, &[10, 13, 14, 46, 58, 291, 391, 396, 652, 838, 1348, 2267, 3928, 5235]);
+    pass_each(
+        play,
+        &[10, 13, 14, 46, 58, 104, 291, 391, 396, 652, 784, 838, 846, 950, 1348, 2267, 3928, 5235],
+    );
 }
