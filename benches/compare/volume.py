@@ -37,8 +37,9 @@ class Saturation:
         with drives.with_quota(DATA / "data", VOLUME), brokers.running(brokers.new(drives.kind_of(side))) as broker:
             steady.create(broker, TOPIC, self.partitions, side)
             with contextlib.closing(Blast("produce", broker, topic=TOPIC, **load)) as producer:
-                bench.progress("filling the page cache")
-                bench.sleep(seconds)
+                # The page cache fills, or a new journal grows to its size. On the slowed volume, that takes up to 20 s.
+                bench.progress("warming up")
+                bench.sleep(2 * seconds)
                 before = counters(broker, producer)
                 bench.progress("measuring")
                 bench.sleep(seconds)
