@@ -69,7 +69,7 @@ def box():
 class Processes:
     """CPU seconds of processes, by whose they are."""
 
-    kernel: float = 0.0  # The kernel's own threads.
+    kernel: dict = field(default_factory=dict)  # Of each of the kernel's own threads.
     others: dict = field(default_factory=dict)  # Of each process that is neither ours nor the kernel's.
     ended: float = 0.0  # Of their children that ended and were waited for.
     are_all: bool = False  # Whether we see every process of the machine, as in a container we do not.
@@ -87,12 +87,17 @@ def processes(ours):
             continue
         spent = (int(fields[11]) + int(fields[12])) / TICK
         if int(fields[1]) == KTHREADD or int(entry.name) == KTHREADD:
-            found.kernel += spent
+            found.kernel[entry.name] = spent
             found.are_all = True
         else:
             found.others[entry.name] = spent
             found.ended += (int(fields[13]) + int(fields[14])) / TICK
     return found
+
+
+def spent_by_kernel(before: Processes, after: Processes) -> float:
+    """Seconds that the kernel's threads used between two looks. A worker ends only after minutes without work."""
+    return float(sum(spent - before.kernel.get(pid, 0.0) for pid, spent in after.kernel.items()))
 
 
 def spent_by_others(before, after):
@@ -146,7 +151,7 @@ def between(before, after, ended=0.0):
     exact = scheduled_between(before.threads, after.threads)
     by_client = {pid: spent - before.clients.get(pid, 0) for pid, spent in after.clients.items()}
     client = sum(by_client.values()) + ended
-    kernel = after.processes.kernel - before.processes.kernel
+    kernel = spent_by_kernel(before.processes, after.processes)
     busy = seconds * os.cpu_count() - (after.idle - before.idle) - (after.steal - before.steal)
     own = after.own - before.own
     rest = max(0.0, busy - broker - client - kernel - own)
