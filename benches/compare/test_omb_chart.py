@@ -1,12 +1,12 @@
-"""The README's chart shows the figures of docs/performance.md."""
+"""The chart of the OpenMessaging Benchmark shows the figures of docs/performance.md."""
 
 import re
 
-from readme_chart import CHART, chart, current
+from omb_chart import CHART, chart, current
 
 
 def test_the_chart_is_up_to_date():
-    assert CHART.read_text(encoding="utf-8") == current(), "run python3 benches/compare/readme_chart.py"
+    assert CHART.read_text(encoding="utf-8") == current(), "run python3 benches/compare/omb_chart.py"
 
 
 def test_all_bars_have_one_scale():

@@ -1,4 +1,4 @@
-"""Draws the README's chart from the figures in docs/performance.md. Run it after a change of those figures."""
+"""Draws the chart of the OpenMessaging Benchmark from the figures in docs/performance.md. Run it after a change of those figures."""
 
 import re
 from pathlib import Path
