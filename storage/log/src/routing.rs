@@ -22,7 +22,7 @@ use core::time::Duration;
 
 use flowstone_types::Instant;
 
-use score::Score;
+use score::{Score, per_second};
 
 /// A *window* is one measurement. Under load, it lasts until this many times the average backlog
 /// has become durable, so that a slow disk is measured reliably too.
@@ -49,6 +49,8 @@ const LARGE_BACKLOG_DIVISOR: u64 = 4;
 const COPIED_BYTES: u64 = 8 << 10;
 /// The same on a busy disk. In its own pages, a run takes 4 KiB more of the bandwidth on average.
 const BUSY_COPIED_BYTES: u64 = 64 << 10;
+/// Above this many bytes a second, a shard's core is nearer to its limit than the disk, and those copies would slow it down.
+const BUSY_COPIED_RATE_MAX: u128 = 250_000_000;
 
 /// Flushing limits the producers of a disk under load if their batches wait for so long on average,
 const LIMITING_WAIT_MIN: Duration = Duration::from_millis(10);
@@ -124,6 +126,10 @@ pub struct Routing {
     medium: MediumBytes,
     /// Whether large writes count as medium, as of that report.
     overlaps: bool,
+    /// The shard's durable bytes a second in its last window.
+    rate: u128,
+    /// When the shard's current window began, and its durable bytes then.
+    rate_from: (Instant, u64),
 }
 
 /// Bytes of medium writes.
@@ -232,8 +238,15 @@ impl Route {
 impl Routing {
     /// The routing of a shard that has not reported yet.
     pub fn new(limits: RouteLimits) -> Self {
-        let (reported, medium) = Default::default();
-        Self { limits, current: Route::Journal, reported, medium, overlaps: false }
+        Self {
+            limits,
+            current: Route::Journal,
+            reported: DiskTotals::default(),
+            medium: MediumBytes::default(),
+            overlaps: false,
+            rate: 0,
+            rate_from: (Instant::default(), 0),
+        }
     }
 
     /// The route of a write of `bytes`, to a log with `unwritten_bytes` that are only in the journal.
@@ -260,7 +273,8 @@ impl Routing {
     /// Otherwise the journal writes the run's own pages.
     pub const fn copies(&self, bytes: u64, waiting_bytes: u64) -> bool {
         let is_busy = waiting_bytes >= self.limits.backlog_bytes / 2;
-        bytes < if is_busy { BUSY_COPIED_BYTES } else { COPIED_BYTES }
+        let has_time = self.rate <= BUSY_COPIED_RATE_MAX;
+        bytes < if is_busy && has_time { BUSY_COPIED_BYTES } else { COPIED_BYTES }
     }
 
     /// Notes the route that a write of `bytes` took. Returns whether it was a medium write on the current route.
@@ -289,6 +303,7 @@ impl Routing {
         now: Instant,
     ) -> Option<Route> {
         self.overlaps = overlaps;
+        self.measure_rate(totals.durable_bytes, now);
         let window = &mut router.window;
         window.totals.add_growth(&replace(&mut self.reported, totals), &totals);
         let medium = take(&mut self.medium);
@@ -298,6 +313,15 @@ impl Routing {
         router.measure(&self.limits, now);
         let route = router.current();
         (replace(&mut self.current, route) != route).then_some(route)
+    }
+
+    fn measure_rate(&mut self, durable_bytes: u64, now: Instant) {
+        let (began, bytes_before) = self.rate_from;
+        let elapsed = now.since(began);
+        if elapsed >= self.limits.window {
+            self.rate = per_second(durable_bytes - bytes_before, elapsed);
+            self.rate_from = (now, durable_bytes);
+        }
     }
 
     const fn is_medium(&self, bytes: u64) -> bool {

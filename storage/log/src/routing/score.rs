@@ -19,9 +19,13 @@ pub(super) struct Score {
     promised_rate: u128,
 }
 
+pub(super) fn per_second(bytes: u64, elapsed: Duration) -> u128 {
+    u128::from(bytes) * 1_000_000_000 / elapsed.as_nanos()
+}
+
 impl Score {
     pub fn of(route: Route, totals: &DiskTotals, elapsed: Duration) -> Self {
-        let rate = |bytes: u64| u128::from(bytes) * 1_000_000_000 / elapsed.as_nanos();
+        let rate = |bytes: u64| per_second(bytes, elapsed);
         let wait_nanos = totals.backlog_byte_nanos / u128::from(totals.progress().max(1));
         Self {
             cost: route.cost(wait_nanos),

@@ -183,3 +183,18 @@ fn flushing_is_the_limit_only_while_batches_keep_waiting() {
     assert_eq!(wait_ms(11, saturating(40)), Some(25));
     assert_eq!(disk.router.limiting_wait(disk.now.after(LIMITING_FOR_MIN)), None);
 }
+
+#[test]
+fn a_shard_at_a_high_rate_does_not_copy_medium_runs_for_a_busy_disk() {
+    let mut router = Router::default();
+    let mut routing = Routing::new(RouteLimits::default());
+    let mut totals = DiskTotals::default();
+    for (second, bytes, is_copied) in
+        [(1, 60_000_000, true), (2, 800_000_000, false), (3, 60_000_000, true)]
+    {
+        totals.durable_bytes += bytes;
+        routing.report(&mut router, totals, false, Instant(second * 1_000_000_000));
+        assert_eq!(routing.copies(16 << 10, 1 << 20), is_copied, "{bytes} bytes a second");
+        assert!(routing.copies(1 << 10, 1 << 20));
+    }
+}
