@@ -19,7 +19,7 @@ CPUS = os.cpu_count()
 
 def moment(at, broker=0.0, client=0.0, kernel=0.0, idle=0.0, steal=0.0, others=None, ended=0.0, are_all=True):
     disk = {"read": 0, "written": 0, "writes": 0, "flushes": 0}
-    found = measure.Processes(kernel, others or {}, ended, are_all)
+    found = measure.Processes({"2": kernel}, others or {}, ended, are_all)
     return measure.Moment(at, broker, {"1": broker}, {7: client}, 0.0, found, idle, steal, disk, load=0.0)
 
 
@@ -66,6 +66,11 @@ def test_a_client_that_ended_is_nobody_elses():
 def test_the_whole_machine_has_the_kernels_threads_and_not_the_clients():
     spent = measure.between(moment(0), moment(10, broker=4, client=3, kernel=1, idle=10 * CPUS - 8))
     assert abs(spent["box_cpu"] - 5) < 1e-9
+
+
+def test_a_kernel_thread_that_ended_takes_no_time_away():
+    before = measure.Processes(kernel={"2": 1.0, "77": 50.0})
+    assert measure.spent_by_kernel(before, measure.Processes(kernel={"2": 1.5, "78": 0.25})) == 0.75
 
 
 def test_what_the_host_gave_to_others_is_not_ours():
