@@ -7,18 +7,19 @@
 //! Flushed batches are never truncated. The recovery point and the clean-shutdown marker tell how far a log was flushed:
 //! one that ends before that is damaged, not torn. It stays offline, and its files stay as they are.
 
+mod segment;
+
 use std::borrow::Cow;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_log::compaction::Checkpoint;
 use flowstone_log::{
-    AbortedTransaction, Active, Durability, End, Epochs, FileKind, LogConfig, OffsetIndex, Opened,
-    ProducerState, RemotePart, Scanner, Sealed, Segment, TimeIndex, TransactionIndex, names,
-    recovery,
+    AbortedTransaction, Active, Durability, End, Epochs, FileKind, LogConfig, Opened,
+    ProducerState, RemotePart, Sealed, Segment, TransactionIndex, names, recovery,
 };
-use flowstone_runtime::{Buffer, File, OpenOptions, PAGE_BYTES, fs, now, wall_clock};
+use flowstone_runtime::{fs, now, wall_clock};
 use flowstone_types::Offset;
 use tracing::{info, warn};
 
@@ -28,17 +29,11 @@ use crate::error::{Action, StorageError, how_to_give_up};
 use crate::home::flush_names;
 use crate::log::Writer;
 use crate::producers;
-use crate::scan::SegmentScan;
 use crate::seal::store_files;
-use crate::shortened::{create_missing, indexed_end};
+use crate::shortened::create_missing;
 use crate::tiered::load_remote_part;
 use crate::transactions;
-use crate::write::WRITE_BYTES_MAX;
 
-/// A segment up to this size is read whole rather than by its indexes: one read instead of three.
-const READ_WHOLE_BYTES: u64 = 128 << 10;
-/// How much is written anew at once, where that is needed.
-const REWRITE_BYTES: usize = 1 << 20;
 /// How long recovery runs before it logs its progress.
 const TELL_AFTER: Duration = Duration::from_secs(1);
 
@@ -325,212 +320,6 @@ impl Loader<'_> {
         Ok((active, end))
     }
 
-    fn open_options(&self) -> OpenOptions {
-        OpenOptions { write: true, direct: self.found.direct, ..OpenOptions::default() }
-    }
-
-    async fn open(&self, base: Offset) -> Result<(File, PathBuf), StorageError> {
-        let path = self.found.path.join(names::segment_file(base, FileKind::Log));
-        let file = File::open(&path, self.open_options())
-            .await
-            .map_err(StorageError::io(Action::Open, &path))?;
-        Ok((file, path))
-    }
-
-    /// Reads a segment from front to back, checks all of it and takes its epochs and producers. Its file
-    /// ends with its last good batch then. `None` for a sealed segment whose indexes show that it has lost its end: its files stay as
-    /// they are, for a repair.
-    async fn scan(
-        &mut self,
-        planned: &mut recovery::PlannedSegment,
-        next_base: Option<Offset>,
-    ) -> Result<Option<(Active, Offset, End)>, StorageError> {
-        let base = planned.base;
-        let is_last = next_base.is_none();
-        let (file, path) = self.open(base).await?;
-        let scanner = Scanner::new(base, 0, base, planned.file_bytes, true)
-            .with_batch_end(self.flushed_end().filter(|_| is_last));
-        let mut newest_bytes = 0;
-        let mut scan = SegmentScan::open(file.clone(), path.clone(), scanner);
-        let mut segment = Active::new(base, planned.modified);
-        while let Some((header, bytes)) = scan.next().await? {
-            let is_first_of_log = self.sealed.is_empty() && segment.bytes == 0;
-            segment.push(&header, self.found.config.index_interval_bytes);
-            self.epochs.found(header.leader_epoch, header.base_offset);
-            if is_first_of_log && self.epochs.starts_at(header.base_offset) {
-                self.epochs.extend_to_start(self.found.start.max(base));
-            }
-            if let Some(aborted) = self.producers.replay(&header, &bytes, wall_clock()) {
-                segment.aborted.push(aborted);
-            }
-            self.tell(bytes.len());
-            newest_bytes = bytes.len() as u64;
-        }
-        self.must_be_whole(planned, next_base, &scan, &path)?;
-        let gap = scan.next_offset()..next_base.unwrap_or(base);
-        let has_gap = scan.ended().0 == End::Clean && !gap.is_empty();
-        let lacks_end = has_gap && self.flushed_up_to.is_some_and(|flushed| gap.end > flushed);
-        let has_gap = has_gap && !lacks_end; // The log ends here.
-        let is_shortened =
-            has_gap && indexed_end(self.found.path, base).await?.shows_loss(segment.bytes, &gap);
-        if is_shortened && !self.may_cut {
-            return Ok(None);
-        }
-        if has_gap
-            && !is_shortened
-            && planned.has_aborted
-            && let Ok(stored) = transactions::load(self.found.path, base, next_base).await
-        {
-            // The markers in the gap are lost, but earlier segments may have records that they abort.
-            let lost = stored.entries().iter().filter(|it| gap.contains(&it.last));
-            lost.for_each(|aborted| segment.aborted.push(*aborted));
-        }
-        self.note_undecided(&segment.aborted);
-        if planned.has_aborted && segment.aborted.is_empty() {
-            // Nobody will write another in its place.
-            let name = names::segment_file(base, FileKind::TransactionIndex);
-            remove(self.found.path, &[name]).await?;
-        }
-        // The newest batches may be written and not flushed, and must be flushed before the log is opened. After a failed
-        // flush, one that succeeds proves nothing (fsyncgate), so they are written again. The disk may have refused the
-        // marker of such a failure, too; then at most the last write was not flushed.
-        let doubtful = match (self.is_distrusted, is_last) {
-            (true, _) => segment.bytes,
-            (false, true) => newest_bytes.max(WRITE_BYTES_MAX as u64),
-            (false, false) => 0,
-        };
-        if doubtful > 0 {
-            let from = segment.bytes.saturating_sub(doubtful);
-            rewrite(&file, &path, from, segment.bytes)
-                .await
-                .map_err(StorageError::io(Action::Write, &path))?;
-        }
-        if is_last || self.is_distrusted || segment.bytes < planned.file_bytes {
-            // Whole pages were written: the file may even be longer now than it was. And where a flush
-            // failed, the file's size may be lost: the next flush speaks of it only if it changed.
-            // An empty file may grow only beside a durable topic id. A distrusted log has just written its id again.
-            let may_grow = segment.bytes > 0 || self.is_distrusted;
-            let resize = async {
-                if segment.bytes == planned.file_bytes && may_grow {
-                    file.set_len(segment.bytes + 1).await?;
-                }
-                file.set_len(segment.bytes).await
-            };
-            resize.await.map_err(StorageError::io(Action::Cut, &path))?;
-            planned.file_bytes = segment.bytes;
-        }
-        file.datasync().await.map_err(StorageError::io(Action::Flush, &path))?;
-        let ended = if is_shortened || lacks_end { End::Torn } else { scan.ended().0 };
-        Ok(Some((segment, gap.start, ended)))
-    }
-
-    /// The recovery point, if a batch has ended there. While a log is emptied, its recovery point is its log start offset.
-    fn flushed_end(&self) -> Option<Offset> {
-        self.found.recovery_point.filter(|end| *end > self.found.start)
-    }
-
-    /// Whether what a scan found in a segment is all that is known to have been there: if not, the segment is
-    /// damaged, and nobody may cut it.
-    fn must_be_whole(
-        &self,
-        planned: &recovery::PlannedSegment,
-        next_base: Option<Offset>,
-        scan: &SegmentScan,
-        path: &Path,
-    ) -> Result<(), StorageError> {
-        let end = scan.next_offset();
-        let (ended, good) = scan.ended();
-        if let End::OldFormat(version) = ended {
-            return Err(StorageError::OldFormat { path: path.to_owned(), version });
-        }
-        let is_whole = ended == End::Clean && good == planned.file_bytes;
-        let lacks = match (self.known, next_base) {
-            // Compaction leaves gaps, at a segment's end too, but no bytes that are no batch.
-            (Some(known), Some(next)) if ended == End::Clean => !is_whole && end < known.min(next),
-            (Some(known), _) => end < known, // The log would end here.
-            // A clean shutdown cuts each file to its batches.
-            (None, _) => self.is_clean && !is_whole,
-        };
-        if lacks { Err(self.damaged(path, Some((ended, good)), end)) } else { Ok(()) }
-    }
-
-    fn damaged(&self, path: &Path, at: Option<(End, u64)>, offset: Offset) -> StorageError {
-        let (ended, position) = at.unwrap_or((End::Clean, 0));
-        let why = if at.is_none() { "no segment is left" } else { ended.describe() };
-        // Without a recovery point, all that is known is that there was more.
-        let known = self.known.unwrap_or(offset.plus(1));
-        StorageError::DamagedLog { path: path.to_owned(), position, offset, known, why }
-    }
-
-    /// Opens the last segment after a clean shutdown: by its indexes where it is large.
-    async fn reopen(
-        &mut self,
-        planned: &mut recovery::PlannedSegment,
-    ) -> Result<(Active, Offset, End), StorageError> {
-        let base = planned.base;
-        let (file, path) = self.open(base).await?;
-        let interval = self.found.config.index_interval_bytes;
-        let mut segment = Active::new(base, planned.modified);
-        if planned.file_bytes > READ_WHOLE_BYTES
-            && let Some((index, times)) = self.read_indexes(planned).await
-        {
-            let first = Scanner::new(base, 0, base, planned.file_bytes, true);
-            if let Some((first, _)) =
-                SegmentScan::open(file.clone(), path.clone(), first).next().await?
-            {
-                segment = Active::reopened(index, times, first.max_timestamp, planned.modified);
-            }
-        }
-        let aborted = if planned.has_aborted {
-            transactions::load(self.found.path, base, None).await?
-        } else {
-            TransactionIndex::new()
-        };
-        let mut from = segment.bytes;
-        loop {
-            let scanner = Scanner::new(base, from, base, planned.file_bytes, true)
-                .with_batch_end(self.flushed_end());
-            let mut scan = SegmentScan::open(file.clone(), path.clone(), scanner);
-            let mut last = None;
-            let mut before_last = None;
-            while let Some((header, _)) = scan.next().await? {
-                segment.push(&header, interval);
-                before_last = last.replace(header);
-            }
-            let (ended, good) = scan.ended();
-            if from > 0 && good == from {
-                // No batch where the index says there is one: the index is not believed.
-                warn!(log = %self.found.path.display(), %base, "index does not match its segment: rebuilding it");
-                segment = Active::new(base, planned.modified);
-                from = 0;
-                continue;
-            }
-            self.must_be_whole(planned, None, &scan, &path)?;
-            if segment.bytes < planned.file_bytes {
-                file.set_len(segment.bytes).await.map_err(StorageError::io(Action::Cut, &path))?;
-                file.sync().await.map_err(StorageError::io(Action::Flush, &path))?;
-                planned.file_bytes = segment.bytes;
-            }
-            // The checkpoint has no checksum, and an epoch that is too high would fence the leader.
-            let last = last.filter(|last| last.base_offset >= self.found.start);
-            let last = last.filter(|last| self.epochs.is_outweighed_by(before_last.as_ref(), last));
-            epochs::correct(self.found.path, (base, segment.bytes), last, &mut self.epochs).await?;
-            segment.aborted = aborted;
-            return Ok((segment, scan.next_offset(), ended));
-        }
-    }
-
-    async fn read_indexes(
-        &self,
-        planned: &recovery::PlannedSegment,
-    ) -> Option<(OffsetIndex, TimeIndex)> {
-        let name = |kind| self.found.path.join(names::segment_file(planned.base, kind));
-        let index = fs::read(&name(FileKind::OffsetIndex)).await.ok()?;
-        let times = fs::read(&name(FileKind::TimeIndex)).await.ok()?;
-        let index = OffsetIndex::decode(planned.base, &index, planned.file_bytes).ok()?;
-        Some((index, TimeIndex::decode(planned.base, &times).ok()?))
-    }
-
     /// Stores a segment that a crash kept from being stored. On a full disk it waits for space, with those behind it.
     async fn seal(
         &mut self,
@@ -691,28 +480,6 @@ const fn unread(planned: &recovery::PlannedSegment) -> Segment {
         created: planned.modified,
         has_aborted: planned.has_aborted,
     }
-}
-
-/// Writes a file's bytes from `from` (rounded down to a page) up to `bytes` over themselves, so that
-/// the next flush speaks of them. Not directly, which takes whole pages: on a full disk there may be no space behind the
-/// last byte.
-async fn rewrite(file: &File, path: &Path, from: u64, bytes: u64) -> std::io::Result<()> {
-    let plain = OpenOptions { write: true, ..OpenOptions::default() };
-    let cached = File::open(path, plain).await?;
-    let mut at = from - from % PAGE_BYTES as u64;
-    while at < bytes {
-        // No more than there is: the kernel zeroes what a direct read asks for behind a file's end.
-        let left = REWRITE_BYTES.min((bytes - at) as usize);
-        let (result, mut buffer) = file.read_at(Buffer::with_capacity(left), at).await;
-        if result? == 0 {
-            return Err(std::io::ErrorKind::UnexpectedEof.into());
-        }
-        buffer.truncate(left);
-        let end = at + buffer.len() as u64;
-        cached.write_at(vec![buffer.freeze()], at).await?;
-        at = end;
-    }
-    Ok(())
 }
 
 /// Removes files of a directory, those that are there.
