@@ -264,10 +264,11 @@ async fn retire(log: &Inner, one_by_one: bool) -> Result<(), StorageError> {
 const fn removal_order(one_by_one: bool) -> [FileKind; 5] {
     use FileKind::{Log, OffsetIndex, Snapshot, TimeIndex, TransactionIndex};
     if one_by_one {
-        [OffsetIndex, TimeIndex, TransactionIndex, Log, Snapshot]
-    } else {
-        [Log, Snapshot, TransactionIndex, TimeIndex, OffsetIndex]
+        return [OffsetIndex, TimeIndex, TransactionIndex, Log, Snapshot];
     }
+    let mut order = FileKind::ALL;
+    order.reverse();
+    order
 }
 
 /// Renames one file of a segment, to be removed when `due`. Returns whether it was there.
