@@ -95,14 +95,19 @@ def processes(ours):
     return found
 
 
+def growth(before: dict[int, float], after: dict[int, float]) -> float:
+    """Seconds that the processes of the second look have used since the first."""
+    return float(sum(spent - before.get(pid, 0.0) for pid, spent in after.items()))
+
+
 def spent_by_kernel(before: Processes, after: Processes) -> float:
     """Seconds that the kernel's threads used between two looks. A worker ends only after minutes without work."""
-    return float(sum(spent - before.kernel.get(pid, 0.0) for pid, spent in after.kernel.items()))
+    return growth(before.kernel, after.kernel)
 
 
 def spent_by_others(before, after):
     """Seconds that other processes used between two looks; those that ended meanwhile count by what their parents took over from them."""
-    living = sum(spent - before.others.get(pid, 0.0) for pid, spent in after.others.items())
+    living = growth(before.others, after.others)
     gone = sum(spent for pid, spent in before.others.items() if pid not in after.others)
     return living + max(0.0, after.ended - before.ended - gone)
 
