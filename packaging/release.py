@@ -1,8 +1,9 @@
 """The steps that turn a tag into a release on GitHub. .github/workflows/release.yml calls them in this order:
 
   build    on each processor, for each kind of package: builds the files of the release
-  push     writes the checksums of all files, and pushes the image
-  publish  creates the release, after the workflow has attested the files and the image
+  check    on each processor: installs each package, and starts the image
+  push     writes the checksums of all files, and pushes the image without a tag
+  publish  tags the image and publishes the release, after the workflow has attested the files and the image
 
 The tag, the repository's name and the token come from GitHub's variables. `push` and `publish` can be repeated until the release exists.
 """
@@ -25,6 +26,7 @@ from pathlib import Path
 from typing import IO, Any
 
 import components
+import release_check
 from build import ARCHITECTURES, REPO, SUMMARY, output
 from profile_guided import BUILD
 from repository import CHECKSUMS, sha256
@@ -101,6 +103,24 @@ def build(release: Release, goal: str) -> None:
     release.file(IMAGE, architecture, "cdx.json").write_text(components.document("container", package, release.version, contents))
 
 
+def require(release: Release, *patterns: str) -> list[Path]:
+    """The files with these names. Refuses to go on if a build's files are missing."""
+    if missing := [pattern for pattern in patterns if not any(release.files.glob(pattern))]:
+        sys.exit(f"release.py: {release.files} lacks {', '.join(missing)}. Run the jobs that build them again.")
+    return [file for pattern in patterns for file in release.files.glob(pattern)]
+
+
+def check(release: Release) -> None:
+    """Tries the packages and the image of this processor."""
+    machine = platform.machine()
+    debs = [f"{package}_*_{ARCHITECTURES[machine]}.deb" for package in GOALS.values()]
+    rpms = [f"{package}-[0-9]*.{machine}.rpm" for package in GOALS.values()]
+    *packages, image = require(release, *debs, *rpms, release.file(IMAGE, ARCHITECTURES[machine], "tar").name)
+    for package in packages:
+        release_check.check_package(package)
+    release_check.check_image(image)
+
+
 def member(archive: tarfile.TarFile, name: str) -> IO[bytes]:
     return archive.extractfile(name) or sys.exit(f"release.py: {name} in the image is no file")
 
@@ -154,14 +174,24 @@ def image_name() -> str:
     return f"{variable('REGISTRY')}/{variable('GITHUB_REPOSITORY')}".lower()
 
 
-def copy_image(source: str, tag: str) -> str:
-    """Gives the images of all processors this tag in the registry. Returns the digest of their index there."""
+def copy_image(source: str, reference: str) -> None:
+    """Copies the images of all processors into the registry. The reference is `:TAG` or `@DIGEST`."""
     login = base64.b64encode(f"{variable('GITHUB_ACTOR')}:{variable('GH_TOKEN')}".encode()).decode()
     with tempfile.TemporaryDirectory() as work:
-        logins, digest = Path(work, "auth.json"), Path(work, "digest")
+        logins = Path(work, "auth.json")
         logins.write_text(json.dumps({"auths": {variable("REGISTRY"): {"auth": login}}}))
-        output("skopeo", "copy", "--all", "--retry-times=3", "--authfile", logins, "--digestfile", digest, source, f"docker://{image_name()}:{tag}")
-        return digest.read_text().strip()
+        output("skopeo", "copy", "--all", "--preserve-digests", "--retry-times=3", "--authfile", logins, source, f"docker://{image_name()}{reference}")
+
+
+def push_image(release: Release) -> str:
+    """Pushes the image without a tag, so nobody pulls it before the release. Returns its digest, which depends on the compression."""
+    with tempfile.TemporaryDirectory() as work:
+        plain = Path(work, "plain")
+        write_layout(release, plain)
+        output("skopeo", "copy", "--all", "--dest-compress", f"--digestfile={work}/digest", f"oci:{plain}", f"oci:{work}/compressed")
+        digest = Path(work, "digest").read_text().strip()
+        copy_image(f"oci:{work}/compressed", f"@{digest}")
+    return digest
 
 
 def gh_release(*words: str | Path) -> str:
@@ -186,16 +216,13 @@ def push(release: Release) -> None:
     """Writes the checksums, pushes the image, and tells the workflow what to attest."""
     # A build writes each list after the files that it describes.
     lists = [release.file(product, architecture, "cdx.json") for product in [*GOALS.values(), IMAGE] for architecture in ARCHITECTURES.values()]
-    if missing := [file.name for file in lists if not file.exists()]:
-        sys.exit(f"release.py: {release.files} lacks {', '.join(missing)}. Run the jobs that build them again.")
+    require(release, *(file.name for file in lists))
     published_tags(release)
     # With this script, a site needs no clone to make its own repository.
     shutil.copy(Path(__file__).with_name("repository.py"), release.files)
     files = sorted(file for file in release.files.iterdir() if file.name not in (CHECKSUMS, ATTESTATION))
     (release.files / CHECKSUMS).write_text("".join(f"{sha256(file)}  {file.name}\n" for file in files))
-    with tempfile.TemporaryDirectory() as layout:
-        write_layout(release, Path(layout))
-        digest = copy_image(f"oci:{layout}", release.version)
+    digest = push_image(release)
     with Path(variable("GITHUB_OUTPUT")).open("a") as results:
         results.write(f"checksums={release.files / CHECKSUMS}\nimage={image_name()}\ndigest={digest}\n")
 
@@ -222,13 +249,14 @@ gh attestation verify oci://{image_name()}:{release.version} --repo {repository}
 
 
 def publish(release: Release, digest: str, attestation: Path) -> None:
-    """The release comes last, so an existing release is complete. `gh` keeps it a draft until all files are uploaded."""
+    """Nothing is visible until all files are uploaded. The release comes last, so a published release is complete."""
     latest = is_latest(release.tag, published_tags(release))
     shutil.copyfile(attestation, release.files / ATTESTATION)
-    if latest:
-        copy_image(f"docker://{image_name()}@{digest}", "latest")
-    flags = ["--verify-tag", f"--title=Flowstone {release.version}", f"--latest={latest}".lower(), f"--prerelease={release.is_prerelease}".lower()]
-    print(gh_release("create", release.tag, *sorted(release.files.iterdir()), *flags, f"--notes={notes(release, digest)}"), end="")
+    flags = ["--draft", "--verify-tag", f"--title=Flowstone {release.version}", f"--prerelease={release.is_prerelease}".lower()]
+    gh_release("create", release.tag, *sorted(release.files.iterdir()), *flags, f"--notes={notes(release, digest)}")
+    for tag in [release.version, "latest"] if latest else [release.version]:
+        copy_image(f"docker://{image_name()}@{digest}", f":{tag}")
+    print(gh_release("edit", release.tag, "--draft=false", f"--latest={latest}".lower()), end="")
 
 
 def main(words: list[str]) -> None:
@@ -237,6 +265,7 @@ def main(words: list[str]) -> None:
     parser.add_argument("--files", type=Path, default=Path("release-files"), help="the directory with the files of the release")
     steps = parser.add_subparsers(dest="step", required=True)
     steps.add_parser("build").add_argument("goal", choices=GOALS)
+    steps.add_parser("check")
     steps.add_parser("push")
     last = steps.add_parser("publish")
     last.add_argument("--digest", required=True, help="the digest of the image, from `push`")
@@ -245,6 +274,8 @@ def main(words: list[str]) -> None:
     release = release_of(variable("GITHUB_REF_NAME"), REPO, asked.files)
     if asked.step == "build":
         build(release, asked.goal)
+    elif asked.step == "check":
+        check(release)
     elif asked.step == "push":
         push(release)
     else:

@@ -44,9 +44,29 @@ jobs:
           # A job that is run again replaces its files.
           overwrite: true
 
+  # The runner has Docker.
+  check:
+    needs: build
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v8
+        with:
+          pattern: release-*-${{ runner.arch }}
+          path: release-files
+          merge-multiple: true
+      - run: python3 packaging/release.py check
+
   # Only this job may write. It compiles nothing, so no dependency's code runs with its token. The runner has gh and skopeo.
   publish:
-    needs: [gate, build]
+    needs: [gate, check]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

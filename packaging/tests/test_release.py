@@ -14,6 +14,7 @@ import build_image
 import components
 import pytest
 import release
+import release_check
 import stand_ins
 from build import ARCHITECTURES, REPO
 from build_version import of_packages
@@ -26,11 +27,13 @@ STATUS = "Package: bash\nArchitecture: amd64\nVersion: 5.2-2+b1\nDescription: A 
 # The user `actor` with the password `token`, for the registry.
 LOGIN = "actor:$2b$04$gft0/uHvMdnBThYahdr71eS9S/FLdG67Rm6fSKwUnMXTO0ljnU9Lu"
 GH = """#!{python}
-import json, sys
+import json, os, sys
 if sys.argv[1:3] == ["release", "list"]:
     print(open("{folder}/releases.json").read())
+elif sys.argv[2] == os.environ.get("GH_FAILS"):
+    sys.exit("HTTP 502")
 else:
-    json.dump(sys.argv[1:], open("{folder}/created.json", "w"))
+    json.dump(sys.argv[1:], open(f"{folder}/{{sys.argv[2]}}.json", "w"))
 """
 
 
@@ -96,9 +99,9 @@ class Workflow:
         return dict(line.split("=", 1) for line in (self.folder / "outputs").read_text().splitlines())
 
     def publish(self, digest):
-        """The arguments of `gh`."""
+        """The arguments of `gh release create` and of `gh release edit`."""
         self.step("publish", DIGEST=digest, ATTESTATION=self.folder / "bundle.json")
-        return json.loads((self.folder / "created.json").read_text())
+        return [json.loads((self.folder / f"{command}.json").read_text()) for command in ("create", "edit")]
 
 
 @pytest.fixture
@@ -137,9 +140,8 @@ def test_a_tag_becomes_a_release_and_an_image_for_both_processors(workflow, regi
     assert outputs.keys() == set(re.findall(r"steps\.push\.outputs\.(\w+)", WORKFLOW))
     image = f"{registry}/owner/flowstone"
     assert outputs["image"] == image
-    assert skopeo("list-tags", f"docker://{image}")["Tags"] == ["0.10.0"]
 
-    words = run.publish(outputs["digest"])
+    words, edit = run.publish(outputs["digest"])
     for architecture in ("amd64", "arm64"):
         for tag in ("0.10.0", "latest"):
             pulled = skopeo("inspect", f"--override-arch={architecture}", f"docker://{image}:{tag}")
@@ -156,7 +158,8 @@ def test_a_tag_becomes_a_release_and_an_image_for_both_processors(workflow, regi
     assert set(re.findall("(.*): OK", checked)) == expected - {"SHA256SUMS", "attestation.sigstore.json"}
 
     assert words[:3] + words[-2:] == ["release", "create", "v0.10.0", "--repo", "Owner/Flowstone"]
-    assert {"--verify-tag", "--latest=true", "--prerelease=false"} <= set(words)
+    assert {"--draft", "--verify-tag", "--prerelease=false"} <= set(words)
+    assert edit[:5] == ["release", "edit", "v0.10.0", "--draft=false", "--latest=true"]
     link = "https://example.com/Owner/Flowstone/blob/v0.10.0/docs/quotas.md#users"
     assert words[-3].startswith(f"--notes=- [Quotas]({link}), as in [Kafka](https://example.com/).\n\n[Install]")
 
@@ -171,7 +174,9 @@ def test_a_prerelease_and_a_correction_of_an_older_version_are_not_the_latest(wo
     run.set_releases(other)
     run.build()
     outputs = run.push()
-    assert {"--latest=false", flag} <= set(run.publish(outputs["digest"]))
+    create, edit = run.publish(outputs["digest"])
+    assert flag in create
+    assert "--latest=false" in edit
     assert skopeo("list-tags", f"docker://{outputs['image']}")["Tags"] == [version]
     assert [file.name for file in run.files.iterdir() if not re.fullmatch(r"[\w.-]+", file.name)] == [], "GitHub renames these files"
 
@@ -186,6 +191,34 @@ def test_nothing_is_pushed_if_a_build_is_missing_or_the_release_exists(workflow,
     with pytest.raises(SystemExit, match=r"the release v0\.10\.0 exists"):
         run.push()
     assert list(tmp_path.glob("registry/**/_manifests")) == []
+
+
+def test_the_image_gets_no_tag_if_the_upload_of_the_files_fails(workflow, monkeypatch, tmp_path):
+    run = workflow("0.10.0")
+    run.build()
+    digest = run.push()["digest"]
+    monkeypatch.setenv("GH_FAILS", "create")
+    with pytest.raises(SystemExit, match="HTTP 502"):
+        run.publish(digest)
+    assert list(tmp_path.glob("registry/**/_manifests/revisions")) != []
+    assert list(tmp_path.glob("registry/**/_manifests/tags/*")) == []
+
+
+def test_each_package_and_the_image_are_checked_before_the_release(workflow, monkeypatch):
+    checked = []
+    monkeypatch.setattr(release_check, "check_package", checked.append)
+    monkeypatch.setattr(release_check, "check_image", checked.append)
+    run = workflow("0.10.0-rc.1")
+    run.build()
+    for machine in ARCHITECTURES:
+        monkeypatch.setattr(platform, "machine", lambda machine=machine: machine)
+        run.step("check")
+    assert sorted(checked) == sorted(file for file in run.files.iterdir() if file.suffix in (".deb", ".rpm", ".tar"))
+    assert "publish:\n    needs: [gate, check]\n" in WORKFLOW
+
+    next(run.files.glob("flowstone-fips-*.aarch64.rpm")).unlink()
+    with pytest.raises(SystemExit, match=r"lacks flowstone-fips-.*aarch64\.rpm"):
+        run.step("check")
 
 
 @pytest.mark.parametrize(("declared", "tag", "complaint"), [("0.10.0", "v0.10.1", "Cargo.toml has the version"), ("0.1.0", "v0.1.0", "has no section")])

@@ -281,7 +281,7 @@ def fips(run: Run) -> None:
 def packages(run: Run) -> None:
     packaging = REPO / "packaging"
     tests = packaging / "tests"
-    whole = [] if IS_QUICK else ["package-tests", "machine", "fips", "released", "jars"]
+    whole = [] if IS_QUICK else ["package-tests", "machine", "fips", "released", "jars", "image", "containers"]
     run.step(setup("kcat", "packages", "repository", "release-tests", "ansible", "python", "promtool", *whole))
     run.step(PROGRAMS)
     if not IS_QUICK:

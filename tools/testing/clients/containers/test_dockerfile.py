@@ -1,6 +1,5 @@
 """The Dockerfile and the compose.yaml at the root."""
 
-import hashlib
 import json
 import os
 import re
@@ -10,7 +9,7 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from harness.docker import TOOLS
+from harness.docker import debian
 from harness.places import FLOWSTONE, FLOWSTONED, REPO
 from harness.until import until
 
@@ -19,23 +18,13 @@ PACKAGES = "build-essential,pkg-config,libssl-dev,python3,busybox,netcat-openbsd
 BUILD_SECONDS = 2 * 3600
 
 
-def debian():
-    """Debian 12 with these packages, as a tar file. It is made once."""
-    file = TOOLS / f"debian-{hashlib.sha256(PACKAGES.encode()).hexdigest()[:12]}.tar"
-    if not file.exists():
-        new = file.with_suffix(".new.tar")
-        subprocess.run(["mmdebstrap", "--quiet", "--variant=minbase", f"--include={PACKAGES}", "bookworm", new], stdin=subprocess.DEVNULL, check=True)
-        new.rename(file)
-    return file
-
-
 @pytest.fixture(scope="module")
 def rust_image(shared_docker):
     """Stands in for Docker's image of Rust: that Debian, with this machine's compiler and its crates."""
     subprocess.run(["cargo", "fetch", "--locked"], cwd=REPO, check=True)
     sysroot = subprocess.check_output(["rustc", "--print", "sysroot"], cwd=REPO, text=True).strip()
     cargo_home = Path(os.environ.get("CARGO_HOME") or Path.home() / ".cargo")
-    base = shutil.copyfile(debian(), shared_docker.folder / "rust.tar")
+    base = shutil.copyfile(debian(PACKAGES), shared_docker.folder / "rust.tar")
     with tarfile.open(base, "a") as tar:
         for name in ("bin/cargo", "bin/rustc", "lib"):
             tar.add(Path(sysroot, name), f"usr/local/rust/{name}")

@@ -1,6 +1,7 @@
 """A Docker daemon of the tests' own. It has its own network, mounts, processes and socket."""
 
 import contextlib
+import hashlib
 import json
 import os
 import shutil
@@ -72,6 +73,16 @@ class Docker:
             self("rm -f -v", container)
         self("volume prune -f")
         self("network prune -f")
+
+
+def debian(packages: str) -> Path:
+    """Debian 12 with these packages, separated by commas, as a tar file. It is made once."""
+    file = TOOLS / f"debian-{hashlib.sha256(packages.encode()).hexdigest()[:12]}.tar"
+    if not file.exists():
+        new = file.with_suffix(".new.tar")
+        subprocess.run(["mmdebstrap", "--quiet", "--variant=minbase", f"--include={packages}", "bookworm", new], stdin=subprocess.DEVNULL, check=True)
+        new.rename(file)
+    return file
 
 
 @contextlib.contextmanager
