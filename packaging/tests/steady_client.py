@@ -1,5 +1,6 @@
-"""An application of the user shop, on the administrator's computer of ssh_hosts.py. It writes numbered records to `orders` without a pause.
+"""An application of the user shop, on the administrator's computer of ssh_hosts.py. It writes numbered records without a pause.
 
+Its argument names the topic, by default `orders`.
 For each line of its input, it prints the longest wait for an acknowledgement since the line before, in seconds.
 At the end of its input, it reads the topic, and fails unless each record is there once and in order.
 """
@@ -17,6 +18,7 @@ PATIENCE = 300
 
 def main() -> None:
     """Runs until the end of its input."""
+    topic = sys.argv[1] if sys.argv[1:] else "orders"
     settings = {
         "bootstrap.servers": "n1.example.com,n2.example.com,n3.example.com",
         "security.protocol": "SASL_SSL",
@@ -28,7 +30,7 @@ def main() -> None:
     }
     producer = Producer(settings | {"enable.idempotence": True})
     consumer = Consumer(settings | {"group.id": "shop"})
-    starts = consumer.offsets_for_times([TopicPartition("orders", partition, OFFSET_END) for partition in range(PARTITIONS)], PATIENCE)
+    starts = consumer.offsets_for_times([TopicPartition(topic, partition, OFFSET_END) for partition in range(PARTITIONS)], PATIENCE)
     waits: list[float] = []
     errors: list[object] = []
 
@@ -38,7 +40,7 @@ def main() -> None:
 
     sent = 0
     while True:
-        producer.produce("orders", str(sent), partition=sent % PARTITIONS, on_delivery=delivered)
+        producer.produce(topic, str(sent), partition=sent % PARTITIONS, on_delivery=delivered)
         producer.poll(0)
         sent += 1
         if select.select([sys.stdin], [], [], PAUSE_SECONDS)[0]:

@@ -1,6 +1,7 @@
 """The Ansible collection, as the package ships it, with the inventory of docs/install.md.
 
-test_machine.py has its steps for disks, test_migrate.py the migration, and test_playbook_rules.py the rules that need no host.
+test_machine.py has its steps for disks, test_migrate.py the migration, test_upgrade.py the upgrade from the last release,
+and test_playbook_rules.py the rules that need no host.
 """
 
 import os
@@ -14,7 +15,7 @@ from fleet import ADMIN, PROCESS, Fleet
 from folders import PACKAGING
 from manual import VERSION, block, needs_hosts, over_ssh
 from observed import until
-from quick_build import AFTER_ALL_RELEASES, RELEASED, packages, released_packages
+from quick_build import AFTER_ALL_RELEASES, packages
 from ssh_hosts import ANSIBLE, Hosts, address, debian, name
 
 pytestmark = pytest.mark.timeout(1800)
@@ -313,29 +314,6 @@ class TestAClusterThatWasMadeByHand:
         assert fleet.each("cat /etc/flowstone/secrets.properties", [1, 2]) == ["metrics=hunter2\nother=1\n", "metrics=hunter2\n"]
         manual.monitor(fleet.hosts, 2)
         assert "hunter2" not in fleet.said
-
-
-@pytest.mark.whole
-@needs_hosts
-def test_a_cluster_of_the_last_release_is_upgraded_under_load(tmp_path):
-    """The release's own playbook installs it. Only flowstone_package changes in the inventory."""
-    with Hosts(tmp_path, 3) as hosts:
-        old, new = released_packages([*RELEASED][-1])["flowstone.deb"], packages(AFTER_ALL_RELEASES)["flowstone.deb"]
-        fleet = Fleet(hosts, old)
-        fleet.play("install")
-        manual.connect(hosts)
-        hosts.run(f"dpkg -i {new}")
-        fleet.write(fleet.inventory.replace(old.name, str(new)))
-        before = fleet.each(PROCESS + "; cat /etc/flowstone/*")
-        assert fleet.play("upgrade --check") == {"Copy the package"}
-        assert fleet.each(PROCESS + "; cat /etc/flowstone/*") == before
-
-        with fleet.load("upgrade"):
-            fleet.kill("upgrade", "Install the deb")
-            fleet.play("upgrade")
-        assert fleet.each("cksum </proc/$(pidof flowstoned)/exe") == 3 * [hosts.run("cksum </usr/bin/flowstoned")]
-        assert fleet.each("cat /etc/flowstone/*") == [it.split("\n", 1)[1] for it in before]
-        assert fleet.play("upgrade") == fleet.play("configure") == set()
 
 
 @pytest.mark.whole
