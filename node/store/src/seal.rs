@@ -127,18 +127,18 @@ impl Inner {
 }
 
 /// Stores what belongs to a segment of the partition at `path`. The snapshot last: it tells recovery that all before it
-/// is there.
+/// is there. If a segment is stored a second time, its snapshot exists, and the other two indexes vouch for the transaction index.
 pub(crate) async fn store_files(path: &Path, sealed: &Sealed) -> Result<(), StorageError> {
     let base = sealed.segment.base;
     if let Some(text) = &sealed.epochs {
         write_file(path, names::EPOCHS, text.clone()).await?;
     }
-    write_file(path, &segment_file(base, FileKind::OffsetIndex), sealed.index.encode()).await?;
-    write_file(path, &segment_file(base, FileKind::TimeIndex), sealed.times.encode()).await?;
     if !sealed.aborted.is_empty() {
         let name = segment_file(base, FileKind::TransactionIndex);
         write_file(path, &name, sealed.aborted.encode()).await?;
     }
+    write_file(path, &segment_file(base, FileKind::OffsetIndex), sealed.index.encode()).await?;
+    write_file(path, &segment_file(base, FileKind::TimeIndex), sealed.times.encode()).await?;
     write_file(path, &segment_file(sealed.next, FileKind::Snapshot), sealed.snapshot.clone()).await
 }
 

@@ -8,7 +8,8 @@ use crate::common::*;
 use bytes::Bytes;
 use flowstone_batch::{BatchBuilder, ControlType, EndTxnMarker};
 use flowstone_log::Marker;
-use flowstone_runtime::{sleep, wall_clock};
+use flowstone_runtime::sim::DiskOperation;
+use flowstone_runtime::{fs, sleep, wall_clock};
 use flowstone_store::{Durability, Log, LogConfig, LogState, ReadError, StorageError};
 use flowstone_types::{LeaderEpoch, Offset, ProducerId, Timestamp};
 
@@ -103,6 +104,37 @@ fn damaged_indexes_are_built_again() {
         harm(&folder.partition().join(format!("{:020}.txnindex", number % 3 * 4)));
         start(&folder, true);
     }
+}
+
+/// Retention on a full disk removes a segment's indexes first, and a crash can leave the segment with its snapshot.
+#[test]
+fn a_recovery_that_ends_before_the_index_is_stored_is_done_again() {
+    live_in(1, |control, machine| async move {
+        let config = LogConfig { retention_ms: -1, ..LogConfig::default() };
+        let life = async || {
+            let (dir, store) = store_in(Path::new("/data")).await;
+            let opened = open(&store, config.clone()).await;
+            (dir, store, opened)
+        };
+        let (dir, store, (log, ear)) = life().await;
+        let batches = [data(0, 1), marker(1, 1, ControlType::Abort)];
+        log.append_as_follower(batches.concat().into(), LeaderEpoch(0), wall_clock()).unwrap();
+        ear.until_durable(2).await;
+        log.reconfigure(LogConfig { segment_bytes: 1_000, ..config.clone() }.into());
+        append(&log, batch(2, 900));
+        ear.until_durable(3).await;
+        store.shutdown().await.unwrap();
+        dir.close(0).await.unwrap();
+        for suffix in ["index", "timeindex", "txnindex"] {
+            fs::remove_file(&log.path().join(format!("{:020}.{suffix}", 0))).await.unwrap();
+        }
+
+        control.fail_next(machine, DiskOperation::Space, ".txnindex", u32::MAX);
+        let (_, _, (log, _)) = life().await;
+        let mut stored = fs::read_dir(&log.path()).await.unwrap();
+        stored.retain(|file| file.name.starts_with(&format!("{:020}", 0)));
+        assert!(!stored.iter().any(|file| file.name.ends_with("index")), "{stored:?}");
+    });
 }
 
 /// An index of transactions that the log lost in a crash.
