@@ -76,9 +76,21 @@ pub(crate) struct Loaded {
 
 /// Loads a partition's directory.
 ///
+/// After a failed writeback, ext4 refuses direct reads of those pages until they are written again, or until it is mounted
+/// again. The page cache may still have their batches.
+pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
+    match load_files(found).await {
+        Err(error @ StorageError::Io { action: Action::Read, .. }) if found.direct => {
+            warn!(%error, "reading this log through the page cache instead");
+            Box::pin(load_files(&Found { direct: false, distrusted: true, ..*found })).await
+        }
+        loaded => loaded,
+    }
+}
+
 /// With [`names::CUT_ALLOWED`], the operator accepts the loss that was reported. If a start reports damage, the cut is in that
 /// segment, although an older one may be damaged too. Otherwise a read has reported it, and the cut is at the oldest damage.
-pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
+async fn load_files(found: &Found<'_>) -> Result<Loaded, StorageError> {
     let files = list_files(found.path).await?;
     let uncut = recover(found, &files, None).await;
     if !files.iter().any(|file| file.name == names::CUT_ALLOWED) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::common::*;
 use flowstone_log::names;
-use flowstone_runtime::sim::{Control, DiskFaults, MachineId, World};
+use flowstone_runtime::sim::{Control, DiskFaults, DiskOperation, MachineId, World};
 use flowstone_runtime::{deadline, now, sleep, wall_clock};
 use flowstone_store::{Durability, Log, LogConfig};
 use flowstone_types::Offset;
@@ -102,6 +102,35 @@ fn a_power_cut_leaves_a_prefix_with_all_flushed_batches() {
     for seed in 0..40 {
         let next_mode = [Durability::Written, Durability::Flushed][seed as usize % 2];
         assert!(end_after(seed, Control::power_loss, next_mode) >= 20);
+    }
+}
+
+#[test]
+fn a_restart_after_a_failed_writeback_opens_the_log_and_makes_its_batches_durable() {
+    for seed in 0..10 {
+        let world = World::new(seed);
+        let machine = world.machine("node");
+        let control = world.control();
+        live_on(&world, machine, move || {
+            let control = control.clone();
+            async move {
+                let (_, store) = store_in(Path::new(DATA)).await;
+                let opened = open(&store, config(Durability::Written)).await;
+                write(&opened, 5).await;
+                sleep(SECOND).await;
+                control.fail_next(machine, DiskOperation::Write, names::DISTRUSTED, 1);
+                control.fail_next(machine, DiskOperation::Sync, ".log", 1);
+                assert!(store.shutdown().await.is_err());
+            }
+        });
+        for _ in 0..2 {
+            live_on(&world, machine, || async {
+                let (_, store) = store_in(Path::new(DATA)).await;
+                let (log, _) = open(&store, config(Durability::Written)).await;
+                assert_eq!(numbers(&read_all(&log, 50_000).await), [0, 1, 2, 3, 4]);
+            });
+            world.power_loss(machine);
+        }
     }
 }
 

@@ -54,14 +54,22 @@ pub struct Content {
     sizes: Vec<Version<u64>>, // Never empty. The last is `size`.
     /// The last operation that has left dirty pages in the page cache, until a flush has covered it.
     cached: Option<u64>,
+    /// Whether a flush of dirty pages has ever failed.
+    has_failed_writeback: bool,
 }
 
 impl Content {
     /// An empty file.
     pub fn new() -> Self {
-        let sizes = vec![Version::new(0, 0)];
-        let pages = BTreeMap::new();
-        Self { size: 0, allocated: 0, pages, unsettled: BTreeMap::new(), sizes, cached: None }
+        Self {
+            size: 0,
+            allocated: 0,
+            pages: BTreeMap::new(),
+            unsettled: BTreeMap::new(),
+            sizes: vec![Version::new(0, 0)],
+            cached: None,
+            has_failed_writeback: false,
+        }
     }
 
     /// Notes that `operation` has written to the page cache.
@@ -102,6 +110,15 @@ impl Content {
     /// The value of `allocated` once the file reaches `end`.
     pub fn allocated_for(&self, end: u64) -> u64 {
         self.allocated.max(end.next_multiple_of(PAGE_BYTES as u64))
+    }
+
+    /// Whether the range has a new page whose writeback failed, and that was not written again. ext4 refuses a direct read of it.
+    pub fn has_page_without_block(&self, offset: u64, len: u64) -> bool {
+        let end = self.size.min(offset + len).div_ceil(PAGE_BYTES as u64);
+        let mut pages =
+            self.unsettled.range(split(offset).0..).take_while(|(page, _)| **page < end);
+        self.has_failed_writeback
+            && pages.any(|(_, all)| all[0].value.is_none() && all.last().is_some_and(|it| it.lost))
     }
 
     /// Passes up to `len` bytes from `offset` to `sink`, in pieces. Returns their number.
@@ -193,6 +210,7 @@ impl Content {
 
     /// Notes that a flush of everything up to operation `until` failed.
     pub fn flush_failed(&mut self, until: u64) {
+        self.has_failed_writeback |= self.cached.is_some();
         self.cached.take_if(|operation| *operation <= until);
         let pages = self.unsettled.values_mut().flat_map(|versions| versions.iter_mut().skip(1));
         pages.filter(|v| v.operation <= until).for_each(|version| version.lost = true);

@@ -224,8 +224,12 @@ impl Open {
                 return Err(e);
             }
             let content = &state.machines[self.machine].disk.file(self.inode).content;
-            buffer.clear();
             let capacity = buffer.capacity();
+            if self.options.direct && content.has_page_without_block(offset, capacity as u64) {
+                state.event(self.machine, Kind::Read, [self.inode, offset, u64::MAX]);
+                return Err(error(libc::EIO));
+            }
+            buffer.clear();
             let count = content.read(offset, capacity, |piece| buffer.extend_from_slice(piece));
             state.event(self.machine, Kind::Read, [self.inode, offset, count as u64]);
             Ok(count)
