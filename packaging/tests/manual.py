@@ -15,7 +15,7 @@ from ssh_hosts import ANSIBLE, Hosts, name
 
 PAGE = REPO / "docs/install.md"
 # The page's inventory names it.
-VERSION = "0.4.0"
+VERSION = "0.5.0"
 
 needs_hosts = pytest.mark.skipif(
     os.geteuid() != 0 or not shutil.which("systemd-nspawn") or not PROMETHEUS.exists() or not ANSIBLE.exists(),

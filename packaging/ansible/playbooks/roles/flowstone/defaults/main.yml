@@ -5,7 +5,7 @@
 
 # Required for each host, unless it has an adopted node: its node.id.
 flowstone_node_id:
-# Required: a deb or an rpm on this computer. Or a name in the hosts' repositories: flowstone, flowstone-fips, flowstone=0.4.0-1.
+# Required: a deb or an rpm on this computer. Or a name in the hosts' repositories: flowstone, flowstone-fips, flowstone=0.5.0-1.
 flowstone_package:
 # The directory on this computer for the CA, the passwords and the recovery keys. Each cluster needs its own, unless it is adopted.
 flowstone_secrets_dir:
