@@ -28,8 +28,8 @@ def docker():
     with daemon() as docker, pytest.MonkeyPatch.context() as patch:
         docker("import", debian(DEPENDENCIES), "system")
         docker("build", *(f"--tag={system.image}" for system in release_check.SYSTEMS.values()), "-", stdin=DOCKERFILE)
-        for name, value in docker.env.items():
-            patch.setenv(name, value)
+        for name in ("PATH", "DOCKER_HOST"):
+            patch.setenv(name, docker.env[name])
         yield docker
         assert docker("ps --all --quiet") == ""
 
