@@ -95,7 +95,7 @@ def processes(ours):
     return found
 
 
-def growth(before: dict[int, float], after: dict[int, float]) -> float:
+def growth(before: dict[str, float], after: dict[str, float]) -> float:
     """Seconds that the processes of the second look have used since the first."""
     return float(sum(spent - before.get(pid, 0.0) for pid, spent in after.items()))
 
