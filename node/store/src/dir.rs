@@ -56,6 +56,7 @@ struct Shared {
     kept: KeptLogs,
     checkpoints: Mutex<Checkpoints>,
     partitions: Mutex<PartitionTable>,
+    placement: Mutex<()>,
 }
 
 impl LogDir {
@@ -127,6 +128,11 @@ impl LogDir {
     /// Its own id (KIP-858); zero for one that was offline from the start and does not tell it.
     pub fn directory_id(&self) -> Uuid {
         self.0.directory_id
+    }
+
+    /// A shard holds this lock of the node's first directory while it chooses the directory of a new log.
+    pub(crate) fn lock_placement(&self) -> MutexGuard<'_, ()> {
+        lock(&self.0.placement)
     }
 
     /// The scheduler of its drive.

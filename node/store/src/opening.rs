@@ -308,16 +308,7 @@ impl Shard {
         }
         let holding: Vec<usize> =
             (0..dirs.len()).filter(|at| dirs[*at].holds(topic, id.index)).collect();
-        let Some(first) = holding.first() else {
-            let at = self.dir_for_new(spec.whereabouts)?;
-            let is_wished =
-                |dir: &LogDir| dir.failure().is_none() && dir.is_wished(topic, id.index);
-            let at = dirs.iter().position(is_wished).unwrap_or(at);
-            if dirs[at].failure().is_none() {
-                dirs[at].adopt(topic, id.index); // Now: a topic's partitions are opened at once.
-            }
-            return Ok(at);
-        };
+        let Some(first) = holding.first() else { return self.place_new(spec) };
         if holding.len() == 1 {
             return Ok(*first);
         }
@@ -401,6 +392,21 @@ impl Shard {
         let renamed = dir.rename(&path, &dir.path().join(&stray)).await;
         renamed.inspect_err(|error| self.fail_dir(at, error))?;
         Ok(stray)
+    }
+
+    /// Chooses the directory of a new log, and counts the log there in the same step.
+    /// All shards open the partitions of a topic at once, and each choice must count the earlier ones.
+    fn place_new(&self, spec: &LogSpec) -> Result<usize, StorageError> {
+        let dirs = &self.config.dirs;
+        let _placing = dirs[0].lock_placement();
+        let at = self.dir_for_new(spec.whereabouts)?;
+        let is_wished =
+            |dir: &LogDir| dir.failure().is_none() && dir.is_wished(&spec.topic, spec.id.index);
+        let at = dirs.iter().position(is_wished).unwrap_or(at);
+        if dirs[at].failure().is_none() {
+            dirs[at].adopt(&spec.topic, spec.id.index);
+        }
+        Ok(at)
     }
 
     /// The directory for a log that is in none: the one that the metadata names, else the one with the fewest partitions.
