@@ -15,6 +15,23 @@ from ssh_hosts import Hosts
 APPROVED = "fips: approved (OpenSSL FIPS Provider 3.1.2, certificate #4985)"
 FORMAT = "runuser -u flowstone -- flowstone format --standalone -t $(flowstone random-uuid) -c /etc/flowstone/server.properties"
 RPM = "rpm --force-debian --nodeps"
+USES_MODULE = "grep -q /usr/lib/flowstone/fips.so /proc/$(systemctl show --value -p MainPID flowstone)/maps"
+ADD_TLS = """
+cd /etc/flowstone
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=localhost -addext subjectAltName=DNS:localhost -keyout node.pem -out ca.pem
+cat ca.pem >>node.pem
+chown flowstone node.pem
+sed -i '/^listener/d' server.properties
+cat >>server.properties <<END
+listeners=SSL://localhost:9094,CONTROLLER://localhost:9093
+listener.security.protocol.map=SSL:SSL,CONTROLLER:PLAINTEXT
+inter.broker.listener.name=SSL
+ssl.keystore.type=PEM
+ssl.keystore.location=/etc/flowstone/node.pem
+ssl.truststore.type=PEM
+ssl.truststore.location=/etc/flowstone/ca.pem
+END
+"""
 
 pytestmark = [
     pytest.mark.whole,
@@ -44,7 +61,7 @@ def test_the_node_runs_with_the_module_and_only_with_it(packages, tmp_path, kind
         root.run(f"{FORMAT}; systemctl start flowstone")
         root.run("flowstone topics create orders --partitions 1; echo hello | flowstone produce orders")
         assert root.run("flowstone consume orders --from beginning --exit") == "hello\n"
-        root.run("grep -q /usr/lib/flowstone/fips.so /proc/$(systemctl show --value -p MainPID flowstone)/maps")
+        root.run(USES_MODULE)
 
         # It ends, and systemd does not try again.
         root.run("systemctl stop flowstone; echo >>/usr/lib/flowstone/fips.so; ! systemctl start flowstone")
@@ -52,6 +69,19 @@ def test_the_node_runs_with_the_module_and_only_with_it(packages, tmp_path, kind
 
         root.run(f"{remove} flowstone-fips")
         root.run("test ! -e /etc/flowstone/openssl.cnf; test ! -e /usr/lib/flowstone; test -e /var/lib/flowstone/data/meta.properties")
+
+
+def test_the_node_serves_a_tls_client_with_approved_ciphers_only(packages, tmp_path):
+    kcat = "kcat -b localhost:9094 -X security.protocol=SSL -X ssl.ca.location=/etc/flowstone/ca.pem -t orders"
+    handshake = "openssl s_client -connect localhost:9094 -tls1_3 </dev/null -ciphersuites"
+    with ScratchRoot(tmp_path / "scratch") as root:
+        root.run(f"dpkg -i {root.copy_in(packages['flowstone-fips.deb'])}")
+        root.run(f"{ADD_TLS}{FORMAT}; systemctl start flowstone")
+        root.run(f"echo hello | {kcat} -P")
+        assert root.run(f"{kcat} -C -e -q") == "hello\n"
+        root.run(f"{handshake} TLS_AES_256_GCM_SHA384")
+        root.run(f"! {handshake} TLS_CHACHA20_POLY1305_SHA256")
+        root.run(USES_MODULE)
 
 
 @manual.needs_hosts
