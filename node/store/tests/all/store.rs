@@ -1,12 +1,15 @@
 //! The store on real files: append, commit, read, roll, recover, retain.
 
 use std::cell::Cell;
+use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
 use crate::common::*;
 use flowstone_batch::{BatchBuilder, Codec};
-use flowstone_runtime::{sleep, spawn, wall_clock};
+use flowstone_runtime::{launch_unpinned, sleep, spawn, wall_clock, yield_now};
 use flowstone_store::{Durability, LogConfig, LogDir, ReadError, Store, StoreConfig};
 use flowstone_types::{LeaderEpoch, Offset, Timestamp, Uuid};
 
@@ -219,13 +222,13 @@ fn retention_and_delete_records_free_whole_segments() {
             // Segments below the start go, once they are stored.
             while log.size() > 60 * 3100 {
                 store.retain(now).await;
-                flowstone_runtime::yield_now().await;
+                yield_now().await;
             }
             assert_eq!(log.log_start(), Offset(50));
             // Past its age even the active segment goes, and the log's end stays what it was.
             while log.size() > 0 {
                 store.retain(Timestamp(now.0 + 1_000_001)).await;
-                flowstone_runtime::yield_now().await;
+                yield_now().await;
             }
             store.tick(Timestamp(now.0 + 1_000_002)).await;
             assert_eq!((log.log_start(), log.log_end(), log.size()), (Offset(100), Offset(100), 0));
@@ -318,6 +321,43 @@ fn partitions_that_are_made_at_once_are_spread_over_the_directories() {
             assert_eq!(dir.partitions().await.unwrap().len(), 4, "{}", dir.path().display());
         }
     });
+}
+
+/// In each round, two shards open a new partition at the same moment. Both directories have as many partitions before that.
+#[test]
+fn shards_that_make_partitions_at_once_choose_different_directories() {
+    const ROUNDS: i32 = 100;
+    static DIRS: OnceLock<[LogDir; 2]> = OnceLock::new();
+    static ARRIVALS: AtomicI32 = AtomicI32::new(0);
+
+    async fn wait_for_both(round: i32) {
+        ARRIVALS.fetch_add(1, Ordering::SeqCst);
+        while ARRIVALS.load(Ordering::SeqCst) < 2 * (round + 1) {
+            yield_now().await;
+        }
+    }
+
+    async fn open_partitions(shard: usize, path: PathBuf) {
+        if shard == 0 {
+            let open_dir = |name: &str, id| LogDir::open(path.join(name), Uuid(id));
+            let dirs = [open_dir("a", 1).await.unwrap(), open_dir("b", 2).await.unwrap()];
+            DIRS.get_or_init(|| dirs);
+        }
+        wait_for_both(0).await;
+        let store = Store::new(StoreConfig::new(DIRS.get().unwrap().to_vec()));
+        for round in 1..=ROUNDS {
+            wait_for_both(round).await;
+            open_at(&store, "topic", 2 * round + shard as i32, LogConfig::default()).await;
+        }
+    }
+
+    let folder = Folder::new("spread-shards");
+    let path = folder.0.clone();
+    launch_unpinned(2, move |shard| open_partitions(shard, path.clone())).unwrap();
+    let is_in_first = |index: i32| folder.0.join(format!("a/topic-{index}")).exists();
+    for round in 1..=ROUNDS {
+        assert_ne!(is_in_first(2 * round), is_in_first(2 * round + 1), "round {round}");
+    }
 }
 
 fn is_retired(entry: &std::io::Result<std::fs::DirEntry>) -> bool {
