@@ -149,9 +149,24 @@ impl Wait {
         verdict: &str,
         judge: impl Fn(&ClusterFacts) -> Result<Vec<Finding>, Failure>,
     ) -> anyhow::Result<()> {
+        self.pass_unless(|| Ok(false), common, ask, verdict, judge)
+    }
+
+    /// The same, but before each attempt, `is_needless` can end the wait with a success.
+    pub fn pass_unless(
+        &self,
+        is_needless: impl Fn() -> anyhow::Result<bool>,
+        common: &Common,
+        ask: Ask,
+        verdict: &str,
+        judge: impl Fn(&ClusterFacts) -> Result<Vec<Finding>, Failure>,
+    ) -> anyhow::Result<()> {
         let began = Instant::now();
         let mut told = String::new();
         loop {
+            if is_needless()? {
+                return Ok(());
+            }
             // New connections show which brokers answer now.
             let facts = common.connect().and_then(|mut it| ask(&mut it));
             let is_last = self.wait.is_none_or(|wait| began.elapsed() >= wait);

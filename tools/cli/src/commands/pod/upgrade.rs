@@ -2,15 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::thread::sleep;
 
 use anyhow::{Context, bail};
 use flowstone_container::pod::{BROKER_PORT, Kept, Layout, Roll, Upgrade};
 use flowstone_wire::messages::DescribeLogDirsRequest;
 
-use super::{
-    ASK_EVERY, CLIENT_FILE, SERVER_FILE, peers, plan, reachable, read_layout, write_client_files,
-};
+use super::{CLIENT_FILE, SERVER_FILE, peers, plan, reachable, read_layout, write_client_files};
 use crate::Common;
 use crate::client::{Cluster, address, connect};
 use crate::commands::container::{self, Disk};
@@ -22,8 +19,6 @@ use crate::output::say;
 
 const REFUSED: &str = "the upgrade is refused (upgradeCheck.enabled=false skips this check)";
 const ADVERTISED: &str = "advertised.listeners";
-/// How often the hook tries to connect to a silent broker.
-const CONNECTS_MAX: u32 = 8;
 
 /// Waits until the upgrade is safe.
 pub fn check(common: &Common, wait: &Wait, is_rollback: bool) -> anyhow::Result<()> {
@@ -40,14 +35,9 @@ pub fn check(common: &Common, wait: &Wait, is_rollback: bool) -> anyhow::Result<
     }
     let exists = |id| peers::get(&layout.host(id), "/healthz").is_ok();
     let upgrade = Upgrade::new(installed.as_ref(), &layout, exists);
-    let brokers: Vec<i32> = upgrade.brokers.clone().collect();
     // Argo CD also runs the hook before the installation.
-    if peers::for_each(&brokers, |id| is_stopped(&layout.host(id))).values().all(|it| *it) {
-        let ask = |ids: &[i32]| {
-            peers::for_each(ids, |id| peers::ask(&layout.host(id))).into_values().collect()
-        };
-        upgrade.check_stopped(ask).map_err(Failure::Usage).context(REFUSED)?;
-        return Ok(say("No broker serves clients, so the upgrade can stop none.")?);
+    if passes_without_brokers(&layout, &upgrade).context(REFUSED)? {
+        return Ok(());
     }
     let stops = |id| upgrade.stops(&layout, id, &peers::node(&layout.host(id)));
     let stops_nodes = !pods_where(&layout, stops).is_empty();
@@ -65,7 +55,7 @@ pub fn check(common: &Common, wait: &Wait, is_rollback: bool) -> anyhow::Result<
     };
     let is_ready =
         |id| peers::get(&layout.host(id), "/readyz?insync").is_ok_and(|it| it.status == 200);
-    let passed = wait.pass(&common, doctor::ask_availability, "a check has failed", |facts| {
+    let judge = |facts: &ClusterFacts| {
         let mut findings = judge_removal(&layout, facts, &upgrade);
         if stops_nodes {
             check_kept(&layout, &mut common.connect()?, facts)?;
@@ -77,8 +67,25 @@ pub fn check(common: &Common, wait: &Wait, is_rollback: bool) -> anyhow::Result<
             findings.extend(judge_restarts(&layout, facts, &ready, &stopped));
         }
         Ok(findings)
-    });
-    passed.context(REFUSED)
+    };
+    // A pod that restarts again and again is silent at times, and a broker may stop during the wait.
+    let is_needless = || passes_without_brokers(&layout, &upgrade);
+    wait.pass_unless(is_needless, &common, doctor::ask_availability, "a check has failed", judge)
+        .context(REFUSED)
+}
+
+/// Whether the upgrade passes because all brokers are stopped. Fails if it would then remove nodes that may have data.
+fn passes_without_brokers(layout: &Layout, upgrade: &Upgrade) -> anyhow::Result<bool> {
+    let brokers: Vec<i32> = upgrade.brokers.clone().collect();
+    if !peers::for_each(&brokers, |id| is_stopped(&layout.host(id))).values().all(|it| *it) {
+        return Ok(false);
+    }
+    let ask = |ids: &[i32]| {
+        peers::for_each(ids, |id| peers::ask(&layout.host(id))).into_values().collect()
+    };
+    upgrade.check_stopped(ask).map_err(Failure::Usage)?;
+    say("No broker serves clients, so the upgrade can stop none.")?;
+    Ok(true)
 }
 
 fn pods_where(layout: &Layout, holds: impl Fn(i32) -> bool + Sync) -> Vec<i32> {
@@ -131,16 +138,9 @@ fn check_kept(layout: &Layout, cluster: &mut Cluster, facts: &ClusterFacts) -> R
     Kept::check(&pairs).map_err(Failure::Usage)
 }
 
-/// A pod that restarts again and again is silent at times. A pod that stays silent may serve clients.
+/// A silent pod may serve clients.
 fn is_stopped(host: &str) -> bool {
-    for _ in 0..CONNECTS_MAX {
-        match connect(&address(host, BROKER_PORT), peers::PATIENCE) {
-            Ok(_) => return false,
-            Err(why) if peers::is_absent(&why) => return true,
-            Err(_) => sleep(ASK_EVERY),
-        }
-    }
-    false
+    connect(&address(host, BROKER_PORT), peers::PATIENCE).is_err_and(|why| peers::is_absent(&why))
 }
 
 fn wrong(check: &'static str, found: String, advice: &str) -> Finding {
