@@ -12,7 +12,7 @@ BUILD_FAULTS := cargo build --profile seeds --locked -p flowstone-faults
 COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clients/venv/bin/python benches/compare
 # Only the two programs read this variable, and the gate does not set it: a commit rebuilds no library and no test.
 VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
-DIST_TIME := with link-time optimisation. On two cores, that takes about 15 minutes. TRAIN=1 adds a second build and a training.
+DIST_TIME := with link-time optimisation. On two cores, that takes about 20 minutes. TRAIN=1 adds a second build and a training.
 TRAINING := $(if $(PROFDATA),,$(if $(TRAIN),jars python profdata))
 
 .PHONY: dist help build image packages packages-fips repository packages-test demo cluster hybrid check test test-all test-status test-arm test-kernel fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
