@@ -155,7 +155,7 @@ impl LogDir {
         step.await
     }
 
-    /// [`LogDir::with_space`] for a step that leads to free space, or keeps none. If the disk stays full, does the step once more
+    /// Like `with_space`, for a step that leads to free space, or keeps none. If the disk stays full, does the step once more
     /// with the reserve.
     pub async fn with_reserve<T>(
         &self,
