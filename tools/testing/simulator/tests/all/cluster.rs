@@ -116,6 +116,12 @@ fn a_group_at_rest_stays_the_same_through_a_crash() {
     pass_each(groups::play, &[2_974_326_839, 2_974_329_179, 2_974_327_258]);
 }
 
+/// A paused broker answers a member's heartbeat after its successor has taken over. The successor removes the member, and hands back.
+#[test]
+fn a_member_may_be_removed_while_its_coordinator_is_replaced_and_returns() {
+    pass_each(groups::play, &[66]);
+}
+
 #[test]
 fn a_repair_reaches_the_brokers_whose_snapshots_cover_their_damage() {
     pass_each(repair_changes::play, &[57]);

@@ -29,6 +29,8 @@ pub struct Coordinator {
     run: Rc<Run>,
     group: &'static str,
     client: Option<Client>,
+    /// The run's moves of the coordinator when the connection began.
+    moves: u32,
     /// The connections that have ended.
     pub ended: u32,
     /// Whether a request has timed out. It may arrive at any later time, with what the member had then.
@@ -37,12 +39,19 @@ pub struct Coordinator {
 
 impl Coordinator {
     pub fn new(run: &Rc<Run>, group: &'static str) -> Self {
-        Self { run: Rc::clone(run), group, client: None, ended: 0, has_late_request: false }
+        let run = Rc::clone(run);
+        Self { run, group, client: None, moves: 0, ended: 0, has_late_request: false }
     }
 
     /// Whether the last request was answered.
     pub const fn is_connected(&self) -> bool {
         self.client.is_some()
+    }
+
+    /// Whether another broker has been the coordinator since the connection began.
+    /// The connection outlasts that if its broker is the coordinator again before the next request.
+    pub fn was_replaced(&self) -> bool {
+        self.moves != self.run.moves.get()
     }
 
     /// Sends the request once. All errors that a client retries are [`LOST`].
@@ -86,7 +95,7 @@ impl Coordinator {
         Ok(())
     }
 
-    async fn find(&self) -> Option<Client> {
+    async fn find(&mut self) -> Option<Client> {
         let addresses = &self.run.addresses;
         let first = self.run.coordinator.get();
         for at in (first..first + addresses.len()).map(|at| at % addresses.len()) {
@@ -103,7 +112,9 @@ impl Coordinator {
                 (code == 0).then_some(client)
             };
             if let Some(Some(client)) = deadline(now().after(FIND_LIMIT), confirmed).await {
-                self.run.coordinator.set(at);
+                let has_moved = self.run.coordinator.replace(at) != at;
+                self.moves = self.run.moves.get() + u32::from(has_moved);
+                self.run.moves.set(self.moves);
                 return Some(client);
             }
         }

@@ -234,11 +234,12 @@ impl Member {
         self.must_tell_all = true;
     }
 
-    /// The heartbeats of an earlier connection may have gone to a coordinator that was replaced.
+    /// A heartbeat keeps no member in its group if it went to a coordinator that was replaced. That may hold for any earlier connection.
     fn may_be_removed(&self) -> bool {
         let Coordinator { ended, has_late_request, .. } = self.coordinator;
         let is_safe = |sent: Sent| sent.ended == ended && now().since(sent.at) < SESSION;
-        has_late_request || !self.tenure.settled.is_some_and(is_safe)
+        let is_kept = self.tenure.settled.is_some_and(is_safe) && !self.coordinator.was_replaced();
+        has_late_request || !is_kept
     }
 
     /// Commits, and revokes partitions. That may take several heartbeats.

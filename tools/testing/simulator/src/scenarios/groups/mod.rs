@@ -56,6 +56,8 @@ struct Run {
     topics: Topics,
     /// The broker that a member last found as the coordinator of both groups.
     coordinator: Cell<usize>,
+    /// How often a member has found another broker as the coordinator.
+    moves: Cell<u32>,
     /// Most members of the consumer group use the classic protocol now.
     prefers_classic: Cell<bool>,
     /// The group never changes its type, so its generations never begin again.
@@ -107,6 +109,7 @@ fn play_with(world: &World, is_always_classic: bool) -> Stats {
         addresses: addresses(&control, &members),
         topics: Topics::default(),
         coordinator: Cell::new(0),
+        moves: Cell::new(0),
         prefers_classic: Cell::new(coin()),
         is_always_classic,
         is_calm: Cell::new(false),
