@@ -44,9 +44,9 @@ pub struct Hardware {
 /// CPU seconds for a GB that is appended, beside those of its batches.
 const APPEND_SECONDS: f64 = 0.7;
 /// CPU seconds for each batch that is appended.
-const BATCH_SECONDS: f64 = 7e-6;
+const BATCH_SECONDS: f64 = 10e-6;
 /// CPU seconds for a GB that is read, mostly from disk. A read from memory costs less.
-const READ_SECONDS: f64 = 0.25;
+const READ_SECONDS: f64 = 0.3;
 /// CPU seconds for a GB that the kernel encrypts or decrypts with AES-XTS.
 const CIPHER_SECONDS: f64 = 0.4;
 /// Share of the cores that is used at the given rate. The rest is for peaks, and for the load of a node that is away.
@@ -231,9 +231,9 @@ mod tests {
         assert_eq!(nodes(Workload { replicas: 3, ..WORKLOAD }), 3);
         // 40 readers take 32 Gbit/s; a node sends 12.5.
         assert_eq!(nodes(Workload { readers: 40.0, ..WORKLOAD }), 3);
-        // A million batches a second cost 7 cores, and a node gives 8.
-        assert_eq!(nodes(Workload { batch_bytes: 100.0, ..WORKLOAD }), 1);
-        assert_eq!(nodes(Workload { batch_bytes: 80.0, ..WORKLOAD }), 2);
+        // A million batches a second cost 10 cores, and a node gives 8.
+        assert_eq!(nodes(Workload { batch_bytes: 140.0, ..WORKLOAD }), 1);
+        assert_eq!(nodes(Workload { batch_bytes: 100.0, ..WORKLOAD }), 2);
     }
 
     #[test]

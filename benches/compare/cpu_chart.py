@@ -1,32 +1,32 @@
-"""Draws the chart of the OpenMessaging Benchmark from the figures in docs/performance.md. Run it after a change of those figures."""
+"""Draws the chart of the keyed records from the figures in docs/performance.md. Run it after a change of those figures."""
 
 import re
 from pathlib import Path
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 CHART = DOCS / "cpu-time.svg"
-# A line of the table: the workload, the benchmark, and the CPU time of Flowstone and of Kafka.
 # The chart shows only medians of several rounds, which have a range.
 MEDIAN = r"([\d.]+) \([\d.-]+\)"
-LINE = re.compile(rf"^\| (.+?) \| `omb-[\w-]+` \| CPU-us/record \| {MEDIAN} \| {MEDIAN} \|", re.M)
+# A line of the table: the client setting, and the CPU time of Flowstone and of Kafka at the highest rate.
+LINE = re.compile(rf"^\| `([\w-]+)` \| 128,000 \| {MEDIAN} \| {MEDIAN} \|", re.M)
 BROKERS = (("Flowstone", "#0b6e99"), ("Apache Kafka", "#d9822b"))
 WIDTH, BARS_LEFT, BAR_WIDTH_MAX, LINE_HEIGHT = 720, 130, 490, 28
 
 
 def chart(page: str) -> str:
-    """One pair of bars for each workload, all on one scale, as SVG."""
-    workloads = LINE.findall(page)
-    if not workloads:
-        raise ValueError("the page has no CPU-us/record of the OpenMessaging Benchmark with a range")
-    longest = max(float(time) for _, *times in workloads for time in times)
+    """One pair of bars for each client setting, all on one scale, as SVG."""
+    settings = LINE.findall(page)
+    if not settings:
+        raise ValueError("the page has no CPU-us/record at 128,000 records/s with a range")
+    longest = max(float(time) for _, *times in settings for time in times)
     parts = [
         '<text x="16" y="30" font-size="18" font-weight="bold">CPU time of the broker for one record (less is better)</text>',
-        '<text x="16" y="52">OpenMessaging Benchmark, 1 KiB records, one replica. Only Flowstone flushes each record.</text>',
+        '<text x="16" y="52">128,000 keyed records of 1 KiB a second, on one core. Only Flowstone flushes each record.</text>',
     ]
     y = 60
-    for workload, *times in workloads:
+    for setting, *times in settings:
         y += LINE_HEIGHT + 8
-        parts.append(f'<text x="16" y="{y}" font-weight="bold">{workload}</text>')
+        parts.append(f'<text x="16" y="{y}" font-weight="bold">{setting}</text>')
         for (broker, colour), time in zip(BROKERS, times, strict=True):
             y += LINE_HEIGHT
             width = round(BAR_WIDTH_MAX * float(time) / longest)
