@@ -3,6 +3,7 @@
 import itertools
 import os
 import shutil
+import statistics
 import subprocess
 import sys
 import threading
@@ -30,7 +31,8 @@ pytestmark = [
 MIB = 1 << 20
 PARTITIONS = 600
 SECONDS = float(os.environ.get("OVERLOAD_SECONDS", "300"))
-# The best rate is the highest of these numbers of producers, each for so long.
+# The best rate is the highest of these numbers of producers. Each runs for so long before the overload, and again after it:
+# the speed of a shared machine drifts.
 BEST_OF, BEST_SECONDS = (2, 8), min(15, SECONDS / 4)
 GAP_MAX = 2
 SMALL, LARGE = bytes(100), bytes(140_000)
@@ -116,6 +118,10 @@ def offer(cluster, cgroups, count, seconds):
     return SimpleNamespace(rate=carried / seconds, gap=gap, gap_of_other=gap_of_other, peak=max(map(sum, used)), sockets=sockets)
 
 
+def rates_without_overload(cluster, cgroups):
+    return [offer(cluster, cgroups, count, BEST_SECONDS).rate for count in BEST_OF]
+
+
 def limit_of(mib):
     return (mib + 64) * MIB
 
@@ -148,11 +154,15 @@ def test_overload_slows_producers_down_and_stops_nothing(run_folder, name, mib, 
         for _ in range(0 if os.environ.get("SATURATED") else busy):
             process = stack.enter_context(subprocess.Popen([sys.executable, "-c", "while True: pass"]))
             stack.callback(process.kill)
-        best = max(offer(cluster, cgroups, count, BEST_SECONDS).rate for count in BEST_OF)
+        # The first rates do not count: the brokers touch their memory for the first time, and neither roll nor delete a segment.
+        rates_without_overload(cluster, cgroups)
+        before = rates_without_overload(cluster, cgroups)
         it = offer(cluster, cgroups, 64, SECONDS)
         # Each replica has deleted about six segments.
         unremoved = len(list((run_folder / name).glob("*/data/wide-*/*.log.deleted"))) / (3 * PARTITIONS)
+        after = rates_without_overload(cluster, cgroups)
         shrinks = [line for node in cluster.nodes.values() for line in node.log.read_text().splitlines() if "the ISR shrank" in line]
+    best = max(map(statistics.mean, zip(before, after, strict=True)))
     print(f"\n{it.rate / MIB:.0f} of at best {best / MIB:.0f} MiB/s; gaps of {it.gap:.1f} s, and of {it.gap_of_other:.1f} s in another topic")
     print(f"{it.peak // MIB} of {limit // MIB} MiB; sockets had up to {it.sockets // MIB} MiB; {unremoved:.1f} deleted segments wait for each replica")
     assert not shrinks
