@@ -137,9 +137,17 @@ def test_it_serves_within_a_second_and_ten_times_sooner_than_kafka(docker, new_b
         docker.clear()
         return took
 
+    def start_without_broker():
+        began = time.monotonic()
+        docker("run -d -p 9092:9092 flowstone sleep 60")
+        took = time.monotonic() - began
+        docker.clear()
+        return took
+
     ours = statistics.median(start() for _ in range(5))
+    of_docker = statistics.median(start_without_broker() for _ in range(5))
     began = time.monotonic()
     new_broker(Kafka).start()
     kafka = time.monotonic() - began
     print(f"from docker run to kcat: {ours:.2f} s; Apache Kafka, formatted and started without a container: {kafka:.2f} s")
-    assert ours < min(1, kafka / 10)
+    assert ours < min(1, kafka / 10), f"Docker alone needs {of_docker:.2f} s to start a container"
