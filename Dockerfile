@@ -3,7 +3,7 @@
 # The steps are those of `make image`. The result has no base image, and is for the processor that the build runs on.
 
 # Any Debian 12 with make, Python and Rust.
-ARG RUST_IMAGE=rust:1.95-bookworm
+ARG RUST_IMAGE=rust:1.100-bookworm
 
 FROM ${RUST_IMAGE} AS build
 # A directory of the build context with flowstone and flowstoned. Without it, they are compiled.

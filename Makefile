@@ -22,7 +22,7 @@ help: ## Says what there is to make.
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 20
 
 cargo:
-	@command -v cargo >/dev/null || { echo "cargo is missing: install Rust 1.95 or newer with rustup (https://rustup.rs), open a new shell, and run make again" >&2; exit 1; }
+	@command -v cargo >/dev/null || { echo "cargo is missing: install Rust 1.100 or newer with rustup (https://rustup.rs), open a new shell, and run make again" >&2; exit 1; }
 
 build: cargo ## Builds flowstoned and flowstone, optimised, into the build directory.
 	@$(SETUP) base

@@ -22,7 +22,7 @@ jobs:
     timeout-minutes: 120
     container:
       # A build on a newer system than Debian 12 needs a glibc that RHEL 9 lacks.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The profile-guided optimisation must train on io_uring, which Docker's default refuses.
       options: --init --privileged --volume /build
     env:

@@ -19,7 +19,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests need io_uring, which Docker's default refuses, and a file system that is no overlay.
       options: --init --privileged --volume /dev:/dev --volume /build
     env:

@@ -22,7 +22,7 @@ pub async fn read<'a>(config: &Config, values: impl Iterator<Item = &'a String>)
     }
     let failed = References::failed(&texts, "the files of config.providers do not answer in time");
     let one_more = |reads| (reads < READS_MAX).then_some(reads + 1);
-    if READS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_err() {
+    if READS.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_err() {
         return failed;
     }
     let config = Box::new(config.clone());

@@ -1,6 +1,5 @@
 //! `flowstoned`: the command line of the Flowstone broker, and the checks before it starts.
 
-mod allocator;
 mod dev_cluster;
 
 use anyhow::{Context, anyhow, bail};
@@ -23,6 +22,10 @@ use std::sync::Arc;
 use tracing::{info, warn};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+
+/// mimalloc returns freed memory to the system, and survives a request for more memory than there is.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// With less memory than this for each shard, the process uses no huge pages. The allocator would
 /// take several huge pages for each thread, and leave most of that memory unused.

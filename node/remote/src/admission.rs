@@ -50,7 +50,7 @@ impl RemoteLog {
             Conflict::Behind(end) => format!(
                 "tiered storage has newer records than the log{}. The disks were restored from a copy, or a copy of this cluster \
                  writes to the store. `flowstone tiered restore {topic}` continues behind the store's records",
-                end.map(|it| format!(", up to offset {}", it.plus(-1))).unwrap_or_default()
+                end.map_or_default(|it| format!(", up to offset {}", it.plus(-1)))
             ),
             Conflict::Diverged(end) => format!(
                 "tiered storage has other records than the log. `flowstone tiered discard {topic}` keeps those of the log. {}",
@@ -117,7 +117,7 @@ impl RemoteLog {
         }
         let from = self.admission.borrow().unconfirmed_from();
         if from != self.stored_doubt.get() {
-            let text = from.map(|it| format!("{it}\n")).unwrap_or_default();
+            let text = from.map_or_default(|it| format!("{it}\n"));
             match log.write_hint(FILE, text.into_bytes()).await {
                 Ok(()) => self.stored_doubt.set(from),
                 Err(error) => self.tier.lines.line(|left_out| {

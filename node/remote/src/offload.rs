@@ -306,7 +306,7 @@ async fn check_copies(
     // The log may have been truncated and filled again meanwhile.
     let next = |at: &Offset| {
         let copy = remote.ask(|it, history| it.known_at(*at, Wanted::SeenCopy, history));
-        Some(copy.ok()??.end).filter(|_| *at < end)
+        (*at < end).then_some(copy.ok()??.end)
     };
     Ok(std::iter::successors(Some(from), next).last().map_or(from, |it| it.min(end)))
 }

@@ -35,7 +35,7 @@ mod tests {
              listener.security.protocol.map=A:{protocol},CONTROLLER:PLAINTEXT\n{lines}"
         );
         let config = Config::load(Some(File { name: "f", bytes: text.as_bytes() }), &[]).unwrap();
-        check(&config.config).err().map(|why| format!("{why:#}")).unwrap_or_default()
+        check(&config.config).err().map_or_default(|why| format!("{why:#}"))
     }
 
     fn tls(identity: &str, more: &str) -> String {

@@ -79,7 +79,8 @@ impl LogDir {
             // Removed before anything is written: a crash from here on is not a clean shutdown.
             let file = path.join(names::CLEAN_SHUTDOWN);
             // The marker of a restored copy does not show that the logs are whole.
-            marker = Some(read_text(&file).await?).filter(|_| !has(names::CUT_ALLOWED));
+            let text = read_text(&file).await?;
+            marker = (!has(names::CUT_ALLOWED)).then_some(text);
             fs::remove_file(&file).await.map_err(StorageError::io(Action::Remove, &file))?;
             home::flush_names(&path).await?;
         }

@@ -49,8 +49,8 @@ impl Store {
         }
         self.check_damage();
         let mut begun = Vec::new();
-        for at in 0..shard.disks.len() {
-            if shard.disks[at].is_kept.replace(true) {
+        for (at, disk) in shard.disks.iter().enumerate() {
+            if disk.is_kept.replace(true) {
                 continue; // It is at it since an earlier tick.
             }
             let (done, ended) = oneshot();

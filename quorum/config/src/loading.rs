@@ -104,7 +104,7 @@ impl Loading {
         outside: Option<Outside>,
         is_dev: bool,
     ) -> Result<Loaded, Problems> {
-        let properties = file.map(|file| self.parse(file)).unwrap_or_default();
+        let properties = file.map_or_default(|file| self.parse(file));
         let joined = joined::lines(file.map_or("", |file| file.name), &properties);
         let (keys, joined): (Vec<String>, Vec<Problem>) =
             joined.map(|(property, problem)| (property.key.clone(), problem)).unzip();

@@ -31,7 +31,7 @@ pub struct BadEscape {
 /// byte-order mark is removed, and may indicate UTF-16.
 pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
     let utf_16 = |text: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = text.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
+        let units: Vec<u16> = text.as_chunks().0.iter().copied().map(unit).collect();
         Cow::Owned(String::from_utf16_lossy(&units))
     };
     match bytes {

@@ -100,7 +100,7 @@ impl Config {
     /// The mechanisms that clients of a listener can log in with.
     pub fn sasl_mechanisms(&self, listener: &str) -> Vec<SaslMechanism> {
         let names = self.listener_text(listener, ENABLED).and_then(List::parse);
-        let names = names.map(|List(names)| names).unwrap_or_default();
+        let names = names.map_or_default(|List(names)| names);
         names.iter().filter_map(|name| SaslMechanism::named(name)).collect()
     }
 

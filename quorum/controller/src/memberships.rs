@@ -109,7 +109,7 @@ impl Memberships {
 
     fn changed(&mut self, id: PartitionId, before: Option<&Partition>, after: Option<&Partition>) {
         let in_sync = |p: Option<&Partition>| -> Vec<NodeId> {
-            p.map(|p| p.isr.iter().chain(&p.eligible).copied().collect()).unwrap_or_default()
+            p.map_or_default(|p| p.isr.iter().chain(&p.eligible).copied().collect())
         };
         let was = in_sync(before);
         let is = in_sync(after);

@@ -96,7 +96,7 @@ impl Log {
     pub fn end_of(&self, epoch: LeaderEpoch) -> EpochEnd {
         let above = self.epochs.iter().position(|known| known.epoch > epoch);
         let end = above.map_or(self.end, |above| self.epochs[above].start);
-        let below = above.map_or(self.epochs.len(), |above| above).checked_sub(1);
+        let below = above.unwrap_or(self.epochs.len()).checked_sub(1);
         // The epoch is lower than all known ones. This log has none of the replica's records of that epoch.
         let first = self.start.epoch.min(epoch);
         EpochEnd { epoch: below.map_or(first, |below| self.epochs[below].epoch), end }

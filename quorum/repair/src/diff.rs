@@ -104,7 +104,7 @@ pub fn scram_credentials(backup: &Backup) -> Result<Vec<UserScramCredentialRecor
 /// The rows for a repair whose result is `image`. Topics have rows of their own.
 pub fn compare(sources: &Sources<'_>, image: &Image) -> Vec<Difference> {
     let (before, after) = (items(&sources.latest), items(image));
-    let backup = sources.backup.as_ref().map(items).unwrap_or_default();
+    let backup = sources.backup.as_ref().map_or_default(items);
     let all: BTreeSet<&Item> = before.keys().chain(after.keys()).chain(backup.keys()).collect();
     let row = |item: &Item| {
         let before = before.get(item);

@@ -268,7 +268,7 @@ impl<'a> LogDir<'a> {
         let segments = files.iter().map(|segment| summary(dir, *segment));
         let mut segments: Vec<SegmentSummary> = segments.collect::<Result<_, _>>()?;
         let stored_start = Offset(stored.start);
-        let first = files.first().map(|it| it.base).unwrap_or_default();
+        let first = files.first().map_or_default(|it| it.base);
         let mut start = stored_start.max(first);
         let mut epochs = Epochs::decode(&dir.text(names::EPOCHS)?).unwrap_or_default();
         // The next start reads such a log from its start, and truncates it at the damage.

@@ -400,7 +400,7 @@ fn add_topic(
         changes.push(PartitionChange {
             topic: name.into(),
             index,
-            before: known.map(|known| known.replicas.to_vec()).unwrap_or_default(),
+            before: known.map_or_default(|known| known.replicas.to_vec()),
             replicas: placed.replicas,
             eligible: placed.eligible,
             start: placed.start,

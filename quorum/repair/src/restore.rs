@@ -122,7 +122,7 @@ fn is_credential(key: &str) -> bool {
 
 /// The configs that an image has for a resource.
 pub fn configs_of(image: &Image, resource: &ConfigResource) -> Overrides {
-    image.configs.get(resource).map(|it| Overrides::clone(it)).unwrap_or_default()
+    image.configs.get(resource).map_or_default(|it| Overrides::clone(it))
 }
 
 /// Whether the backup would delete other records of a topic, by the topic's configs or by the brokers' defaults.

@@ -39,7 +39,7 @@ fn sections(command: &Command, name: &str) -> String {
         subcommands.filter(|sub| !sub.is_hide_set() && sub.get_name() != "help").collect();
     if depth == 0 {
         let rows = subcommands.iter().map(|sub| {
-            let about = sub.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = sub.get_about().map_or_default(ToString::to_string);
             format!("| [`{0}`](#{name}-{0}) | {1} |\n", sub.get_name(), escaped(&about))
         });
         parts.push(table("command", rows));
@@ -67,7 +67,7 @@ fn table(first_column: &str, rows: impl Iterator<Item = String>) -> String {
 
 fn row(arg: &Arg) -> String {
     let short = arg.get_short().filter(|_| arg.get_long().is_some());
-    let short = short.map(|short| format!("`-{short}`, ")).unwrap_or_default();
+    let short = short.map_or_default(|short| format!("`-{short}`, "));
     let help = arg.get_help().map(ToString::to_string);
     let mut facts: Vec<_> = help.iter().map(|help| escaped(help)).collect();
     if arg.is_required_set() && !arg.is_positional() {

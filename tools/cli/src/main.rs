@@ -290,7 +290,7 @@ mod tests {
             for inner in command.get_subcommands() {
                 walk(inner, &path);
             }
-            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let help = command.get_after_help().map_or_default(ToString::to_string);
             assert!(help.lines().all(|line| line.len() <= HELP_COLUMNS), "{path} has a long line");
             let has_options = command.get_positionals().next().is_some() || path.contains("bench");
             if !command.has_subcommands() && has_options {

@@ -127,7 +127,7 @@ pub fn sasl(
                 continue;
             }
             let own = own.filter(|_| between_nodes.iter().any(|it| it.contains(&name)));
-            let mut options = own.map(|it| login(&it.0, &it.1)).unwrap_or_default();
+            let mut options = own.map_or_default(|it| login(&it.0, &it.1));
             let accounts: BTreeMap<_, _> = others.iter().chain(own).cloned().collect();
             for (user, password) in accounts {
                 let is_plain = mechanism == SaslMechanism::Plain;

@@ -21,7 +21,7 @@ pub enum NotDecoded {
     #[error("the registry does not have schema {0}")]
     NoSuchSchema(SchemaId),
     /// The bytes do not fit the schema, or the schema cannot be read.
-    #[error("{cause} (schema {id}{})", .field.as_ref().map(|name| format!(", field {name}")).unwrap_or_default())]
+    #[error("{cause} (schema {id}{})", .field.as_ref().map_or_default(|name| format!(", field {name}")))]
     Invalid {
         /// The schema.
         id: SchemaId,

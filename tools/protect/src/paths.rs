@@ -196,7 +196,7 @@ impl Node {
                 node.within = Some(Box::new(Self::leaf(Action::Mask)));
             }
         }
-        node.path = own.map(|path| path.text.clone()).unwrap_or_default();
+        node.path = own.map_or_default(|path| path.text.clone());
         if longer.iter().all(|path| path.action == Action::Keep && node.action == Action::Keep) {
             return Some(node);
         }

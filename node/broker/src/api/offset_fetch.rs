@@ -205,7 +205,7 @@ fn fetch(image: &Image, group: &OffsetFetchRequestGroup, require_stable: bool) -
     });
     OffsetFetch {
         group: text(&group.group_id),
-        member: group.member_id.as_ref().map(text).unwrap_or_default(),
+        member: group.member_id.as_ref().map_or_default(text),
         member_epoch: group.member_epoch,
         topics,
         require_stable,

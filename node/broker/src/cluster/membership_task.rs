@@ -256,7 +256,7 @@ fn waits_for_disk(broker: &Broker, is_told: &mut bool) -> bool {
 /// Why requests to the metadata quorum fail, for the end of a message.
 fn troubles(broker: &Broker) -> String {
     let troubles = broker.quorum().replica().and_then(MetadataQuorum::troubles);
-    troubles.map(|text| format!("; {text}")).unwrap_or_default()
+    troubles.map_or_default(|text| format!("; {text}"))
 }
 
 /// Sends a registration. Returns the broker epoch, or why there is none.

@@ -187,7 +187,7 @@ impl Port {
 
 async fn accept(listener: Listener, port: Rc<Port>) {
     let places = Semaphore::new(CONNECTIONS_MAX);
-    for number in 0.. {
+    for number in 0..=u64::MAX {
         let connection = match listener.accept().await {
             Ok(connection) => connection,
             Err(error) => {

@@ -774,7 +774,7 @@ const AUTHORIZER: [&str; 2] = ["StandardAuthorizer", "authorizer.class.name"];
 fn fips_module(out: &mut Series<'_>) {
     let Ok(status) = flowstone_tls::fips_status() else { return };
     let Some(module) = status.0 else { return out.put(&["", "", ""], 0) };
-    let certificate = module.certificate.map(|number| number.to_string()).unwrap_or_default();
+    let certificate = module.certificate.map_or_default(|number| number.to_string());
     out.put(&[&module.name, &module.version, &certificate], u8::from(status.is_approved()));
 }
 

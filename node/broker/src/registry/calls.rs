@@ -162,7 +162,7 @@ impl Caller<'_> {
                 Some(_) => ApiError::timeout(format!("the change may have been made: {why}")),
                 None => no_leader(why),
             };
-            let why = outcome.as_ref().err().map(Refusal::text).unwrap_or_default();
+            let why = outcome.as_ref().err().map_or_default(Refusal::text);
             let snapshot =
                 follower::catch_up(broker, until.max(now().after(LEADER_CHANGE_MAX))).await;
             let snapshot = snapshot.map_err(|why| failed(&why.to_string()))?;

@@ -323,7 +323,9 @@ fn controllers_have_a_listener_of_their_own() {
     let mut tool = connect(daemon.controllers);
     let versions = ask(&mut tool, API_VERSIONS, 0, &[]).unwrap();
     let keys: Vec<i16> = versions[6..]
-        .chunks_exact(6)
+        .as_chunks::<6>()
+        .0
+        .iter()
         .map(|entry| i16::from_be_bytes([entry[0], entry[1]]))
         .collect();
     assert!(keys.contains(&DESCRIBE_CLUSTER) && keys.contains(&API_VERSIONS), "{keys:?}");

@@ -158,7 +158,7 @@ fn the_metadata_log_may_have_a_directory_of_its_own() {
             }
         }
         assert_eq!(daemon.lines_with("log directory opened").len(), 2);
-        assert!(daemon.line("log directory opened")["clean"] == (life == 1));
+        assert_eq!(daemon.line("log directory opened")["clean"], (life == 1));
         assert_eq!(folders(&metadata).iter().filter(|name| !is_metadata_log(name)).count(), 0);
         assert_eq!(folders(&data).iter().filter(|name| is_metadata_log(name)).count(), 0);
         let logs = std::fs::read_dir(metadata.join("__cluster_metadata-0")).unwrap();

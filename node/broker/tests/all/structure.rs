@@ -30,7 +30,7 @@ fn expand(path: &str) -> Vec<String> {
     let mut depth = 0;
     let mut from = 0;
     let mut all = Vec::new();
-    for (at, byte) in group.bytes().chain([b',']).enumerate() {
+    for (at, byte) in group.bytes().chain(*b",").enumerate() {
         match byte {
             b'{' => depth += 1,
             b'}' => depth -= 1,

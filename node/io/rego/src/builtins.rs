@@ -123,7 +123,7 @@ fn expression(pattern: &str, delimiters: &str) -> anyhow::Result<String> {
     let mut rest = pattern.chars().peekable();
     while let Some(c) = rest.next() {
         let part: String = match c {
-            '\\' => rest.next().map(literal).unwrap_or_default(),
+            '\\' => rest.next().map_or_default(literal),
             ']' if in_class => {
                 in_class = false;
                 "]".into()

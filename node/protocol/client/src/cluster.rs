@@ -229,7 +229,7 @@ impl<N: Network> Cluster<N> {
             self.topics.clear();
         }
         for topic in found {
-            let name = topic.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
+            let name = topic.name.as_ref().map_or_default(|name| name.to_string());
             if topic.error_code == 0 || topic.error_code == ErrorCode::LeaderNotAvailable as i16 {
                 self.learned.insert(name.clone(), self.network.now());
                 self.topics.insert(name, layout(topic));

@@ -89,7 +89,7 @@ pub(crate) fn partition_counts(
 ) -> Result<BTreeMap<String, i32>, Error> {
     let mut counts = BTreeMap::new();
     for topic in topics {
-        let name = topic.name.map(|name| name.to_string()).unwrap_or_default();
+        let name = topic.name.map_or_default(|name| name.to_string());
         if topic.error_code != ErrorCode::UnknownTopicOrPartition as i16 {
             check(|| format!("topic {name}"), topic.error_code, None)?;
             counts.insert(name, topic.partitions.len() as i32);
@@ -113,7 +113,7 @@ pub(crate) fn layout(topic: MetadataResponseTopic) -> Topic {
         .collect();
     partitions.sort_by_key(|partition| partition.index);
     Topic {
-        name: topic.name.map(|name| name.to_string()).unwrap_or_default(),
+        name: topic.name.map_or_default(|name| name.to_string()),
         id: topic.topic_id,
         internal: topic.is_internal,
         partitions,

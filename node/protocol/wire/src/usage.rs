@@ -54,7 +54,7 @@ schema! {
 impl Usage {
     /// The request for one topic, or for all.
     pub fn request(topic: Option<Uuid>) -> DescribeLogDirsRequest {
-        let field = topic.map(|id| id.0.to_be_bytes().to_vec()).unwrap_or_default();
+        let field = topic.map_or_default(|id| id.0.to_be_bytes().to_vec());
         let request = DescribeLogDirsRequest::default().with_topics(Some(Vec::new()));
         request.with_tag(USAGE, field.into())
     }

@@ -72,7 +72,7 @@ impl Cursors {
         let mut all = self.0.borrow_mut();
         let last = all.remove(reader).filter(|last| (last.from..=last.end.next).contains(&from));
         let served = last.as_ref().map_or(0, |last| last.served + end.position - position);
-        let is_reading_ahead = last.map(|last| last.is_reading_ahead).unwrap_or_default();
+        let is_reading_ahead = last.map_or_default(|last| last.is_reading_ahead);
         all.put(
             reader,
             Cursor { from, end, served, used, is_reading_ahead: Rc::clone(&is_reading_ahead) },

@@ -54,7 +54,7 @@ pub async fn run(context: Rc<Context>, links: Rc<Links>) {
             }
             *pause = AGAIN_AFTER_MAX.min(*pause * 2);
             *at = now.after(*pause);
-            let unheard = context.replicas.find(*id).map(|it| it.unheard()).unwrap_or_default();
+            let unheard = context.replicas.find(*id).map_or_default(|it| it.unheard());
             for follower in &unheard {
                 by_follower.entry(*follower).or_default().push(*id);
             }

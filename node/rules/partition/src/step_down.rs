@@ -391,7 +391,7 @@ impl<A, W> Replica<A, W> {
         let members = leader.members(self.me, leader.isr.committed().iter().copied());
         let follows = leader.hand_over.afterwards == Afterwards::Follows;
         it.enter(Stage::Asked, self.now);
-        self.set_step_down(Some(it).filter(|_| !successors.is_empty()), effects);
+        self.set_step_down((!successors.is_empty()).then_some(it), effects);
         let has_waiting = self.would_fail_producers(it.end, follows);
         self.send_alter_partition(members, Some(HandOver { successors, has_waiting }), effects);
     }

@@ -72,7 +72,7 @@ impl Pace {
     /// Counts units that a client has used. Returns how long it must be throttled.
     pub fn take(&self, units: u64, now: Instant) -> Duration {
         let next = |until| Some(self.after(until, units, now));
-        let (Ok(before) | Err(before)) = self.used_until.fetch_update(Relaxed, Relaxed, next);
+        let (Ok(before) | Err(before)) = self.used_until.try_update(Relaxed, Relaxed, next);
         self.units.fetch_add(units, Relaxed);
         let throttle = self.throttle(before, units, now);
         self.count_throttle(throttle);
@@ -103,7 +103,7 @@ impl Pace {
     pub fn take_within(&self, units: u64, now: Instant) -> Result<(), Duration> {
         let is_within = |until: u64| until <= now.0 || self.throttle(until, units, now).is_zero();
         let next = |until| is_within(until).then(|| self.after(until, units, now));
-        let taken = self.used_until.fetch_update(Relaxed, Relaxed, next);
+        let taken = self.used_until.try_update(Relaxed, Relaxed, next);
         taken.map(drop).map_err(|until| self.throttle(until, units, now))
     }
 

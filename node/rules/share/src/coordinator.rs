@@ -278,7 +278,7 @@ impl ShareStates {
             Operation::Delete | Operation::Summary => {}
         }
         let summary = |entry: &Entry| StoredState { batches: Vec::new(), ..entry.stored };
-        Ok(self.entries.get(key).map(summary).unwrap_or_default())
+        Ok(self.entries.get(key).map_or_default(summary))
     }
 
     fn of_leader(&self, key: &Key, leader_epoch: i32) -> Result<&StoredState, Error> {

@@ -10,7 +10,7 @@ pub fn change(resource: &'static str, name: &str, details: Option<&String>, code
         Some(code) => code.name().to_owned(),
         None => code.to_string(),
     };
-    let details = details.map(|details| kept(details)).unwrap_or_default();
+    let details = details.map_or_default(|details| kept(details));
     Change { resource, name: kept(name), details, error }
 }
 

@@ -210,7 +210,7 @@ fn check_token(bearer: &Arc<Bearer>, message: &[u8], now: Timestamp) -> Result<S
     let outdated = bearer.keys.clone().filter(|keys| keys.current(now).lacks_key_of(&token));
     let bearer = Arc::clone(bearer);
     let work = slow(move || {
-        let keys = bearer.keys.as_ref().map(|keys| keys.current(now)).unwrap_or_default();
+        let keys = bearer.keys.as_ref().map_or_default(|keys| keys.current(now));
         match bearer.validator.check(&token, &keys, now) {
             Err(why) => Ok(refuse(why)),
             Ok(valid) if authorization.is_some_and(|other| other != valid.user) => {

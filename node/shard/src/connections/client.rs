@@ -200,8 +200,7 @@ impl Client {
                 client_id: self.id.as_deref().unwrap_or_default().to_owned(),
                 software: software
                     .as_ref()
-                    .map(|it| format!("{} {}", it.name, it.version))
-                    .unwrap_or_default(),
+                    .map_or_default(|it| format!("{} {}", it.name, it.version)),
                 host: self.address.ip().to_string(),
                 ..User::default()
             }

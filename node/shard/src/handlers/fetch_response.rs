@@ -125,8 +125,7 @@ impl Fetched<'_> {
         if call.client.version >= LEADER_HINTS_SINCE_VERSION {
             tell_leaders(call.shard, call.client, &mut response);
         }
-        let slices =
-            |at: &usize| reads[*at].as_mut().map(|it| take(&mut it.parts)).unwrap_or_default();
+        let slices = |at: &usize| reads[*at].as_mut().map_or_default(|it| take(&mut it.parts));
         encode(call, is_follower, response, told.iter().map(slices).collect())
     }
 }

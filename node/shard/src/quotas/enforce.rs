@@ -93,7 +93,7 @@ pub fn admit_fetch(shard: &Shard, client: &Client, bytes: impl FnOnce() -> usize
     let of_bytes = limits.pace(Kind::Fetch);
     let has_waited = limits.was_refused.take() && !limits.is_throttled();
     if bytes == 0 || has_waited && !is_over_fetch_quota(client) {
-        limits.throttle(now, of_bytes.map(|pace| pace.take(bytes, now)).unwrap_or_default());
+        limits.throttle(now, of_bytes.map_or_default(|pace| pace.take(bytes, now)));
         return true;
     }
     let worked = || shard.quotas.worked().as_nanos() as u64;

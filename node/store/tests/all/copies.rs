@@ -122,7 +122,7 @@ fn without_room_or_an_intact_replica_nothing_is_dropped() {
             .await;
         repair_later(&node, &damaged(&other, 28)).await;
         assert!(!node.log.awaits_copy() && node.damaged_offsets().contains(&3), "{}", why());
-        assert!(first_segments().await == segments);
+        assert_eq!(first_segments().await, segments);
         assert_eq!(file_bytes(Path::new("/data/topic-0"), ".cleaned").await, 0);
     });
 }

@@ -29,7 +29,7 @@ fn a_truncation_does_not_wait_for_a_pause_of_other_logs() {
             ear.until_durable(number as i64 + 1).await;
         }
         spawn(async move {
-            for number in 0.. {
+            for number in 0..=u64::MAX {
                 append(&busy, batch(number, 10));
                 sleep(Duration::from_micros(10)).await;
             }

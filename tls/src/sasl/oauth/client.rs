@@ -133,7 +133,7 @@ fn provided(module: &LoginModule, settings: &Settings<'_>, cas: &str) -> Result<
     // Without `header.urlencode`, Kafka sends the scope as it is. So it may be encoded already.
     let scope = either("scope", "scope")
         .map(|scope| if is_encoded { form_encoded(&scope) } else { scope.replace(' ', "+") });
-    let scope = scope.map(|scope| format!("&scope={scope}")).unwrap_or_default();
+    let scope = scope.map_or_default(|scope| format!("&scope={scope}"));
     let body = format!("grant_type=client_credentials{scope}");
     Ok(Source::Endpoint(TokenRequest { url, tls, authorization, body }))
 }

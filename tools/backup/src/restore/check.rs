@@ -122,7 +122,7 @@ impl<'a, N: Network> Target<'a, N> {
     ) -> Result<Option<Plan<'a>>, CommandError> {
         let options = self.options;
         let topic = &self.manifest.topics[&generation];
-        let end = options.until.map(|time| format!(":{time}")).unwrap_or_default();
+        let end = options.until.map_or_default(|time| format!(":{time}"));
         let mark = if topic.shortfalls(options.until).is_empty() { "" } else { INCOMPLETE };
         let offsets = self.offsets_to_restore(generation).await;
         let id = &self.manifest.id;

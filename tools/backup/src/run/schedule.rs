@@ -31,7 +31,7 @@ impl<N: Network> Session<'_, N> {
         while !(self.host.is_stopping() || once && self.is_complete()) {
             let bytes = self.round(None).await?;
             idle_since = (bytes == 0).then(|| idle_since.unwrap_or_else(|| self.now()));
-            let idle = idle_since.map(|since| self.elapsed(since)).unwrap_or_default();
+            let idle = idle_since.map_or_default(|since| self.elapsed(since));
             if once && idle > self.cluster.timeout {
                 break;
             }

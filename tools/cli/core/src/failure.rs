@@ -170,7 +170,7 @@ pub fn check(
 
 fn refusal(what: &str, code: i16, message: Option<&str>) -> String {
     let advice = ErrorCode::from_number(code).and_then(advice);
-    let advice = advice.map(|advice| format!("\n{advice}")).unwrap_or_default();
+    let advice = advice.map_or_default(|advice| format!("\n{advice}"));
     flowstone_client::refusal(what, code, message) + &advice
 }
 

@@ -73,7 +73,7 @@ impl Features {
         let (mut wanted, direction, confirm, consequence) = match self {
             Self::List => return Ok(list(&versions, &now).print(common.json)?),
             Self::Upgrade { features, release_version, confirm } => {
-                let mut wanted = release_version.map(|it| of_release(it, &now)).unwrap_or_default();
+                let mut wanted = release_version.map_or_default(|it| of_release(it, &now));
                 wanted.extend(features);
                 let consequence =
                     "A release that does not support these levels cannot run any more.";

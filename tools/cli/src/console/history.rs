@@ -144,7 +144,7 @@ impl History {
     pub fn of_partition(&self, topic: &Topic, index: i32) -> Rates {
         let tracks = self.tracks.lock().expect("no panic");
         let track = tracks.get(&key(topic)).and_then(|track| track.partitions.get(&index));
-        track.map(|track| track.rates.iter().copied().collect()).unwrap_or_default()
+        track.map_or_default(|track| track.rates.iter().copied().collect())
     }
 }
 

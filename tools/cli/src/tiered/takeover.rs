@@ -120,7 +120,7 @@ pub fn lift_retention(
 pub fn tell_retention(topic: &str, former: &BTreeMap<String, String>) {
     let earlier = RETENTION.iter().filter_map(|key| Some(format!(" {key}={}", former.get(*key)?)));
     let earlier = Some(earlier.collect::<String>()).filter(|it| !it.is_empty());
-    let earlier = earlier.map(|it| format!(" It had{it}.")).unwrap_or_default();
+    let earlier = earlier.map_or_default(|it| format!(" It had{it}."));
     eprintln!("flowstone: {topic} keeps all records until you set its retention.{earlier}");
 }
 

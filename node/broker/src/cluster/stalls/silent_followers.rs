@@ -80,8 +80,7 @@ fn check_peers(shard: &Shard, peers: &mut Peers, check: Check) -> bool {
 }
 
 fn remove_silent(shard: &Shard, peers: &Peers, partitions: &[Rc<Partition>], check: Check) {
-    let hearing =
-        |id: NodeId| peers.get(&id).map(|peer| peer.silence.hearing()).unwrap_or_default();
+    let hearing = |id: NodeId| peers.get(&id).map_or_default(|peer| peer.silence.hearing());
     let mut removed: BTreeMap<NodeId, u64> = BTreeMap::new();
     for id in
         partitions.iter().filter(|it| it.is_led()).flat_map(|it| it.remove_silent(hearing, check))

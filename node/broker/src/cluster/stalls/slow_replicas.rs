@@ -302,5 +302,5 @@ pub(super) async fn ask(
     request.broker_id = broker.node.id.0;
     request.broker_epoch = broker.node.broker_epoch();
     request.answering_brokers.clone_from(&peers.answering);
-    controller_link::ask(broker, request).await.map(|response| response.granted).unwrap_or_default()
+    controller_link::ask(broker, request).await.map_or_default(|response| response.granted)
 }

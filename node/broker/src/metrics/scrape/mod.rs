@@ -299,12 +299,7 @@ impl OfShard {
             refused_versions: broker.metrics.refused_versions.borrow().clone(),
             denials: broker.security.denials.rate.total(),
             denials_per_minute: broker.security.denials.rate.rate(now()),
-            policy: broker
-                .security
-                .policy
-                .get()
-                .map(decisions::Decisions::counts)
-                .unwrap_or_default(),
+            policy: broker.security.policy.get().map_or_default(decisions::Decisions::counts),
             quotas: broker.quotas.paces.borrow().figures(now()),
             store: broker.store.usage(),
             cleaning: broker.store.cleaning(guarded_clock()),

@@ -332,7 +332,7 @@ fn as_of<T>(versions: &[Version<T>], operation: u64) -> usize {
 
 fn torn(versions: &[Version<Option<Page>>], rng: &mut Rng) -> Page {
     let mut bytes = ZEROS;
-    for (index, sector) in bytes.chunks_exact_mut(SECTOR_BYTES).enumerate() {
+    for (index, sector) in bytes.as_chunks_mut::<SECTOR_BYTES>().0.iter_mut().enumerate() {
         if let Some(page) = &versions[rng.index(versions.len())].value {
             sector.copy_from_slice(&page[index * SECTOR_BYTES..][..SECTOR_BYTES]);
         }

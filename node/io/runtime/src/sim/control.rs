@@ -330,7 +330,7 @@ impl Control {
     pub fn recorded(&self, machine: MachineId) -> Vec<Moment> {
         with(|state| {
             state.moment(machine.0);
-            state.machines[machine.0].record.take().map(Recording::end).unwrap_or_default()
+            state.machines[machine.0].record.take().map_or_default(Recording::end)
         })
     }
 

@@ -414,7 +414,7 @@ impl Drop for Listener {
         if is_alive(self.machine, self.incarnation) {
             with(|state| {
                 let listening = state.net.listeners.remove(&(self.machine, self.address.port()));
-                let queue = listening.map(|listening| listening.queue).unwrap_or_default();
+                let queue = listening.map_or_default(|listening| listening.queue);
                 for id in queue {
                     state.close(id);
                 }

@@ -13,7 +13,7 @@ pub use plain_response::{PlainPartition, PlainResponse};
 use flowstone_schema::Writer;
 
 /// A list with an item for each partition of a fetch. Under a light load, a fetch in a session has one or two.
-pub type Few<T> = smallvec::SmallVec<[T; 2]>;
+pub type Few<T> = smallvec::SmallVec<T, 2>;
 
 /// The count of tagged fields, if there are none.
 const NO_TAGS: [u8; 1] = [0];

@@ -79,11 +79,7 @@ impl ClassicGroup {
         Synced {
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
-            assignment: self
-                .roster
-                .member(member)
-                .map(|m| m.assignment.clone())
-                .unwrap_or_default(),
+            assignment: self.roster.member(member).map_or_default(|m| m.assignment.clone()),
         }
     }
 

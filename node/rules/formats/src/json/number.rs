@@ -13,7 +13,7 @@ const EXPONENT_MAX: i64 = i64::MAX / 4;
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct Decimal {
     sign: i8,
-    digits: SmallVec<[u8; 24]>,
+    digits: SmallVec<u8, 24>,
     exponent: i64,
 }
 

@@ -227,8 +227,7 @@ impl<'a> Comparison<'a> {
 
     fn add_at(&mut self, kind: &'static str, (message, field): Place<'_>, why: &str) {
         if self.found.len() < INCOMPATIBILITIES_MAX {
-            let oneof =
-                field.oneof.map(|at| format!("/{}", message.oneofs[at])).unwrap_or_default();
+            let oneof = field.oneof.map_or_default(|at| format!("/{}", message.oneofs[at]));
             let path = format!("{}{oneof}/{}", path(message), field.number);
             self.add(kind, &path, format!("the field {} {why}", field.name));
         }

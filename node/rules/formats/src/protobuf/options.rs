@@ -55,7 +55,7 @@ pub(super) fn encode(place: Place<'_>, options: &mut Options) {
     settings.retain(|Setting { path, value }| {
         let mut bytes = Vec::new();
         let fits = place.message().and_then(|it| place.put(it, path, value, 0, &mut bytes));
-        encoded.extend(fits.map(|()| bytes).unwrap_or_default());
+        encoded.extend(fits.map_or_default(|()| bytes));
         fits.is_none()
     });
 }

@@ -45,7 +45,7 @@ impl Walker<'_> {
         if depth > DEPTH_MAX {
             return refuse(format!("the value has more than {DEPTH_MAX} levels"));
         }
-        let mut seen = SmallVec::<[u64; 4]>::new();
+        let mut seen = SmallVec::<u64, 4>::new();
         if message.required_count > 0 {
             seen.resize(message.required_count.div_ceil(64), 0);
         }

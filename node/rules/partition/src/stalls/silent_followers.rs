@@ -13,7 +13,7 @@ use flowstone_types::{Instant, NodeId};
 impl<A, W> Replica<A, W> {
     /// The followers of a leader. Other roles have none.
     pub fn followers(&self) -> &[Progress] {
-        self.leader_or_refused().map(Leader::followers).unwrap_or_default()
+        self.leader_or_refused().map_or_default(Leader::followers)
     }
 
     /// Whether a record or a confirmation waits for this follower.

@@ -31,7 +31,7 @@ impl Deciding<'_> {
         let old = self.table.configs.get(scope);
         self.require_setting(old.is_some())?;
         self.require_writable()?;
-        let mut config = old.map(|it| (**it).clone()).unwrap_or_default();
+        let mut config = old.map_or_default(|it| (**it).clone());
         for (name, value) in update {
             let is_unsupported = UNSUPPORTED.contains(&&**name);
             if is_unsupported && is_turned_on(name, value) && config.get(name) != Some(value) {

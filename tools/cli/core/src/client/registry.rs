@@ -179,7 +179,7 @@ impl Registry {
     async fn get(&self, path: &str, subject: Option<&str>) -> Result<Option<Value>, Unanswered> {
         let headers = self.login.headers().await?;
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let query = subject.map(|it| format!("&subject={}", escaped(it))).unwrap_or_default();
+        let query = subject.map_or_default(|it| format!("&subject={}", escaped(it)));
         let mut failure = None::<Unanswered>;
         let mut lacks_subject = false;
         for server in &self.servers {

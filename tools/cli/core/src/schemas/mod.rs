@@ -155,7 +155,7 @@ impl Subjects {
         with_deleted: bool,
     ) -> Result<Vec<(String, u64)>, Failure> {
         let context = subject.filter(|it| it.starts_with(":."));
-        let query = context.map(|it| format!("&subject={}", escaped(it))).unwrap_or_default();
+        let query = context.map_or_default(|it| format!("&subject={}", escaped(it)));
         let json =
             self.get(None, &format!("/schemas/ids/{id}/versions?deleted={with_deleted}{query}"))?;
         let place =

@@ -232,8 +232,7 @@ impl Rolling<'_> {
         {
             eprintln!("flowstone: broker {id} does not lead all its partitions yet: {error:#}");
         }
-        let version =
-            after.version(id).map(|it| format!(", and runs {}", inert(it))).unwrap_or_default();
+        let version = after.version(id).map_or_default(|it| format!(", and runs {}", inert(it)));
         eprintln!("{step} Node {id} is back after {:.1} s{version}", began.elapsed().as_secs_f64());
         Ok(())
     }

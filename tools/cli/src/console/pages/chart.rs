@@ -1,6 +1,6 @@
 //! Rates over time, as inline SVG.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{known, rate, span};
 
@@ -13,7 +13,7 @@ pub fn latest(rates: &[(i64, f32)]) -> String {
 }
 
 /// A line without axes, for a row of a table.
-pub fn line(rates: &[(i64, f32)]) -> Markup {
+pub fn line(rates: &[(i64, f32)]) -> Html {
     let [(first, _), .., (last, _)] = *rates else { return html! {} };
     let top = peak(rates).max(f32::MIN_POSITIVE);
     let points = rates.iter().map(|(at, rate)| {
@@ -30,12 +30,12 @@ pub fn line(rates: &[(i64, f32)]) -> Markup {
 }
 
 /// Records a second, with the scales.
-pub fn large(rates: &[(i64, f32)]) -> Markup {
+pub fn large(rates: &[(i64, f32)]) -> Html {
     scaled(&html! { "Records a second" }, rates, rate)
 }
 
 /// The line with its scales. `text` writes a rate.
-pub fn scaled(title: &Markup, rates: &[(i64, f32)], text: fn(f32) -> String) -> Markup {
+pub fn scaled(title: &Html, rates: &[(i64, f32)], text: fn(f32) -> String) -> Html {
     html! {
         figure {
             @if let [(first, _), .., (last, _)] = *rates {

@@ -2,7 +2,7 @@
 
 use flowstone_types::AclResource;
 use flowstone_wire::ErrorCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{failure, rows};
 use super::{View, groups, topics};
@@ -10,7 +10,7 @@ use crate::commands::{acls, who};
 use crate::failure::Failure;
 
 /// The page. Each part needs other permissions, and fails by itself.
-pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
     let topic = view.topic(view.asked("name"))?;
     let groups = groups::of_topic(view, &topic.name);
     let (users, missing) = who::users(&mut view.cluster, &topic, false);

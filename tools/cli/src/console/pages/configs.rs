@@ -1,6 +1,6 @@
 //! The effective configs of a topic and of a broker.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{UNKNOWN, badge};
 use super::{View, topics};
@@ -8,14 +8,14 @@ use crate::commands::configs::{ResourceKind, describe, source};
 use crate::failure::Failure;
 
 /// The page of a topic's configs.
-pub fn of_topic(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn of_topic(view: &mut View<'_>) -> Result<Html, Failure> {
     let topic = view.topic(view.asked("name"))?;
     let table = table(view, ResourceKind::Topic, &topic.name)?;
     Ok(html! { (topics::title(&topic, "configs")) (table) })
 }
 
 /// The page of a broker.
-pub fn of_broker(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn of_broker(view: &mut View<'_>) -> Result<Html, Failure> {
     let id = view.asked("id").parse::<i32>();
     let id = id.map_err(|_| Failure::Usage("The id of a broker is a number.".to_owned()))?;
     let has_replica = |it: &crate::client::Partition| it.replicas.contains(&id);
@@ -31,7 +31,7 @@ pub fn of_broker(view: &mut View<'_>) -> Result<Markup, Failure> {
 }
 
 /// All keys with the sources of their values. The defaults are last.
-fn table(view: &mut View<'_>, kind: ResourceKind, name: &str) -> Result<Markup, Failure> {
+fn table(view: &mut View<'_>, kind: ResourceKind, name: &str) -> Result<Html, Failure> {
     let mut all = describe(&mut view.cluster, kind, name, None, false)?;
     all.sort_by_cached_key(|it| (it.config_source, it.name.to_string()));
     Ok(html! {

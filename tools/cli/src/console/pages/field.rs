@@ -1,6 +1,6 @@
 //! A key, a value or a header: as formatted JSON, as text, or in hexadecimal.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::count;
 use crate::decode::{Decoded, Form, HEX_LINE_BYTES, hex_dump};
@@ -9,7 +9,7 @@ use crate::decode::{Decoded, Form, HEX_LINE_BYTES, hex_dump};
 const DEPTH_MAX: usize = 12;
 
 /// Shows at most `bytes_max` bytes.
-pub fn field(bytes: Option<&[u8]>, decoded: &Decoded, bytes_max: usize) -> Markup {
+pub fn field(bytes: Option<&[u8]>, decoded: &Decoded, bytes_max: usize) -> Html {
     let Some(bytes) = bytes else { return html! { span.note { "null" } } };
     let (shown, left_out) = match Form::of(bytes, decoded) {
         Form::Json(json) => {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use flowstone_wire::messages::ListGroupsRequest;
 use flowstone_wire::messages::list_groups_response::ListedGroup;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::View;
 use super::parts::{UNKNOWN, badge, count, failure, filter, known, link, paged, span, tile};
@@ -90,7 +90,7 @@ fn totals(positions: &[Position]) -> (String, String) {
     (total(lags, i64::saturating_add, count), total(ages, i64::max, span))
 }
 
-fn state(name: &str, positions: &[Position]) -> Markup {
+fn state(name: &str, positions: &[Position]) -> Html {
     match name {
         "Stable" => badge("ok", name),
         "Empty" if positions.iter().any(|it| it.lag() > Some(0)) => {
@@ -116,7 +116,7 @@ fn listed(view: &mut View<'_>) -> (BTreeMap<String, ListedGroup>, Vec<Failure>) 
 
 /// All groups.
 #[expect(clippy::unnecessary_wraps, reason = "all pages have one type")]
-pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn list(view: &mut View<'_>) -> Result<Html, Failure> {
     let (groups, failures) = listed(view);
     let wanted = view.asked("filter").trim();
     let groups: Vec<_> = groups.into_iter().filter(|(name, _)| name.contains(wanted)).collect();
@@ -139,7 +139,7 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
 }
 
 /// The groups that have committed offsets of a topic, with their lag in that topic.
-pub fn of_topic(view: &mut View<'_>, topic: &str) -> Markup {
+pub fn of_topic(view: &mut View<'_>, topic: &str) -> Html {
     let (groups, failures) = listed(view);
     let began = Instant::now();
     let mut shown = Vec::new();
@@ -173,7 +173,7 @@ fn table(
     view: &mut View<'_>,
     shown: &[(String, ListedGroup)],
     mut all: Vec<Vec<Position>>,
-) -> Markup {
+) -> Html {
     measure(view, all.iter_mut().flatten().collect());
     html! {
         table {
@@ -194,7 +194,7 @@ fn table(
 }
 
 /// One group, with the largest lags first.
-pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn one(view: &mut View<'_>) -> Result<Html, Failure> {
     let name = view.asked("name");
     let group = described(&mut view.cluster, name)?;
     let mut positions = positions(&mut view.cluster, name)?;

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::View;
@@ -36,7 +36,7 @@ impl Mirrored {
         self.lag = self.lag.into_iter().chain(row["lag"].as_i64()).reduce(i64::saturating_add);
     }
 
-    fn badge(&self) -> Markup {
+    fn badge(&self) -> Html {
         let class = match &*self.state {
             _ if self.is_broken() => "wrong",
             "mirrored" => "ok",
@@ -48,7 +48,7 @@ impl Mirrored {
 
 /// All topics: the broken ones first, then by their lag.
 #[expect(clippy::unnecessary_wraps, reason = "all pages have one type")]
-pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
     let Some(status) = view.mirrors else {
         return Ok(html! {
             div.title { h1 { "Mirrors" } }

@@ -18,7 +18,7 @@ mod traffic;
 
 use std::time::Duration;
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::Site;
 use super::history::History;
@@ -81,7 +81,7 @@ pub(super) fn respond(
     connected: Result<(Cluster, Vec<i32>), Failure>,
     site: &Site<'_>,
 ) -> Response {
-    type Page = fn(&mut View<'_>) -> Result<Markup, Failure>;
+    type Page = fn(&mut View<'_>) -> Result<Html, Failure>;
     let (section, page): (&str, Page) = match name {
         "" => ("Overview", overview::page),
         "topics" => ("Topics", topics::list),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::View;
 use super::parts::{UNKNOWN, bytes, count, link, paged};
@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::survey;
 
 /// The page.
-pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
     let moves: Vec<_> = in_progress(&mut view.cluster)?.into_iter().collect();
     let asked = view.serving.iter().filter(|_| !moves.is_empty());
     let stored: BTreeMap<_, _> =

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flowstone_health::quorum::SILENCE_MS_MAX;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{UNKNOWN, advice, badge, bytes, count, known, link, span, tile};
 use super::{View, times, traffic};
@@ -17,7 +17,7 @@ use crate::finding::{Finding, State};
 const GROUPS_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The page.
-pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
     let mut facts = doctor::ask(&mut view.cluster, GROUPS_TIME_MAX)?;
     facts.topics.sort_by_key(|it| it.internal); // A finding names only the first few partitions.
     let findings = doctor::diagnose_cluster(&facts);
@@ -50,7 +50,7 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
 }
 
 /// The text of a finding, with links. It is a list, and each item begins with its subject.
-fn linked(facts: &ClusterFacts, check: &str, found: &str) -> Markup {
+fn linked(facts: &ClusterFacts, check: &str, found: &str) -> Html {
     let mut rest = found;
     let mut parts = Vec::new();
     while !rest.is_empty() {
@@ -114,7 +114,7 @@ fn percent(share: f64) -> String {
     format!("{:.0} %", share * 100.0)
 }
 
-fn tiles(facts: &ClusterFacts) -> Markup {
+fn tiles(facts: &ClusterFacts) -> Html {
     let class = |is_bad: bool, state: State| if is_bad { state.name() } else { "" };
     let serving = facts.serving().len();
     let all = facts.brokers.len();
@@ -143,7 +143,7 @@ struct Held {
     out_of_sync: usize,
 }
 
-fn brokers(facts: &ClusterFacts) -> Markup {
+fn brokers(facts: &ClusterFacts) -> Html {
     let mut held: BTreeMap<i32, Held> = BTreeMap::new();
     for partition in partitions(facts) {
         for id in &partition.replicas {
@@ -176,7 +176,7 @@ fn brokers(facts: &ClusterFacts) -> Markup {
     }
 }
 
-fn state(facts: &ClusterFacts, broker: &Broker) -> Markup {
+fn state(facts: &ClusterFacts, broker: &Broker) -> Html {
     match broker {
         Broker { fenced: true, .. } => badge("wrong", "fenced"),
         Broker { reached: Err(_), .. } => badge("wrong", "no answer"),
@@ -186,7 +186,7 @@ fn state(facts: &ClusterFacts, broker: &Broker) -> Markup {
     }
 }
 
-fn disk(disk: &Disk) -> Markup {
+fn disk(disk: &Disk) -> Html {
     html! {
         div.disk title=(disk.path) {
             @if disk.problem.is_some() {
@@ -200,7 +200,7 @@ fn disk(disk: &Disk) -> Markup {
     }
 }
 
-fn voters(facts: &ClusterFacts, quorum: &Quorum) -> Markup {
+fn voters(facts: &ClusterFacts, quorum: &Quorum) -> Html {
     html! {
         table {
             tr { th { "Node" } th { "State" } th { "Version" } th { "Host" } th.n { "Lag in records" } th.n { "Last fetch" } }

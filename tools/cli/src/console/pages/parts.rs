@@ -1,6 +1,6 @@
 //! What several pages show: numbers, links, tiles, long lists, failures.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::View;
 use crate::output::{Table, bytes_text, plain};
@@ -57,17 +57,17 @@ pub fn span(seconds: i64) -> String {
 }
 
 /// A figure with its name. `class` is the name of a state, or empty.
-pub fn tile(title: &str, value: &str, class: &str) -> Markup {
+pub fn tile(title: &str, value: &str, class: &str) -> Html {
     html! { div class={ "tile " (class) } { span { (title) } b { (value) } } }
 }
 
 /// A short text in the colour of a state.
-pub fn badge(class: &str, text: &str) -> Markup {
+pub fn badge(class: &str, text: &str) -> Html {
     html! { span class={ "badge " (class) } { (text) } }
 }
 
 /// Advice, with what stands between backticks as code.
-pub fn advice(text: &str) -> Markup {
+pub fn advice(text: &str) -> Html {
     html! {
         @for (at, part) in text.split('`').enumerate() {
             @if at % 2 == 1 { code { (part) } } @else { (part) }
@@ -76,14 +76,14 @@ pub fn advice(text: &str) -> Markup {
 }
 
 /// What could not be read, and what to do.
-pub fn failure(failure: &impl std::fmt::Display) -> Markup {
+pub fn failure(failure: &impl std::fmt::Display) -> Html {
     let text = failure.to_string();
     let (what, to_do) = text.split_once('\n').unwrap_or((&text, ""));
     html! { div.finding.wrong { p { b { (what) } } p { (advice(to_do)) } } }
 }
 
 /// The first rows of a command's table, or a note if it has none.
-pub fn rows(table: &Table, if_empty: &str) -> Markup {
+pub fn rows(table: &Table, if_empty: &str) -> Html {
     let (columns, rows) = table.cells();
     html! {
         @if rows.is_empty() { p.note { (if_empty) } } @else {
@@ -97,7 +97,7 @@ pub fn rows(table: &Table, if_empty: &str) -> Markup {
 }
 
 /// A field that filters a list by name.
-pub fn filter(view: &View<'_>) -> Markup {
+pub fn filter(view: &View<'_>) -> Html {
     html! {
         form {
             input type="search" name="filter" value=(view.asked("filter")) placeholder="Filter by name" aria-label="Filter by name";
@@ -107,7 +107,7 @@ pub fn filter(view: &View<'_>) -> Markup {
 }
 
 /// The rows of the page that the query names, and the links to its neighbours.
-pub fn paged<'a, T>(view: &View<'_>, rows: &'a [T]) -> (&'a [T], Markup) {
+pub fn paged<'a, T>(view: &View<'_>, rows: &'a [T]) -> (&'a [T], Html) {
     let pages = rows.len().div_ceil(ROWS_MAX).max(1);
     let page = view.asked("page").parse().unwrap_or(1_usize).clamp(1, pages);
     let first = (page - 1) * ROWS_MAX;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flowstone_batch::Record;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::View;
 use super::field::field;
@@ -26,7 +26,7 @@ const SINGLE_BYTES_MAX: usize = 256 << 10;
 const HEADERS_MAX: usize = 20;
 
 /// The page. Without an offset, it has the latest records.
-pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
     let topic = view.topic(view.asked("topic"))?;
     let index = topic.partition(view.asked("partition").parse().unwrap_or(0))?.index;
     let mut offset = |at| {
@@ -95,7 +95,7 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
 }
 
 /// A table of such rows as [`row`] makes.
-pub fn table<'a>(rows: impl IntoIterator<Item = &'a Markup>) -> Markup {
+pub fn table<'a>(rows: impl IntoIterator<Item = &'a Html>) -> Html {
     html! {
         table.records {
             tr { th.n { "Partition" } th.n { "Offset" } th { "Time" } th { "Key" } th { "Value" } th { "Headers" } }
@@ -111,7 +111,7 @@ pub fn row(
     record: &Record,
     [key, value]: &[Decoded; 2],
     is_single: bool,
-) -> Markup {
+) -> Html {
     let index = partition.to_string();
     let offset = record.offset.0.to_string();
     let single = link(

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use flowstone_client::TopicConfigs;
 use flowstone_config::{SubjectNameStrategy, Value};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{UNKNOWN, badge, count, failure, filter, known, link, paged, tile};
 use super::{REGISTRY_TIME_MAX, View, topics};
@@ -76,7 +76,7 @@ fn client(view: &View<'_>) -> Result<Subjects, Failure> {
     Subjects::new(view.registry.clone(), REGISTRY_TIME_MAX)
 }
 
-fn no_registry() -> Markup {
+fn no_registry() -> Html {
     html! { p.note { "No schema registry is set. Start the console with " code { "--schema-registry URL" } "." } }
 }
 
@@ -98,7 +98,7 @@ fn while_in_time<T>(
 }
 
 /// One page of subjects. Only those cost a request each.
-fn table(view: &View<'_>, subjects: &Subjects, names: &[String]) -> Markup {
+fn table(view: &View<'_>, subjects: &Subjects, names: &[String]) -> Html {
     let (shown, pages) = paged(view, names);
     let latest = while_in_time(shown.iter(), |name| subjects.version(name, None));
     html! {
@@ -123,7 +123,7 @@ fn table(view: &View<'_>, subjects: &Subjects, names: &[String]) -> Markup {
 }
 
 /// All subjects.
-pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn list(view: &mut View<'_>) -> Result<Html, Failure> {
     if !view.registry.has_url() {
         return Ok(html! { div.title { h1 { "Schemas" } } (no_registry()) });
     }
@@ -135,7 +135,7 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
 }
 
 /// The validation of a topic, and its subjects.
-pub fn of_topic(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn of_topic(view: &mut View<'_>) -> Result<Html, Failure> {
     let topic = view.topic(view.asked("name"))?;
     let configs = block_on(view.cluster.topic_config(&topic.name)).map_err(Failure::from);
     let validations =
@@ -147,7 +147,7 @@ pub fn of_topic(view: &mut View<'_>) -> Result<Markup, Failure> {
         named_after(view, subject).is_some_and(|(name, _)| name == topic.name)
             || validations.iter().any(accepts)
     };
-    let subjects = || -> Result<Markup, Failure> {
+    let subjects = || -> Result<Html, Failure> {
         let subjects = client(view)?;
         let mut names = subjects.names(false)?;
         names.retain(|it| is_used(it) && may_see(view, it));
@@ -180,7 +180,7 @@ pub fn of_topic(view: &mut View<'_>) -> Result<Markup, Failure> {
 }
 
 /// One version of a subject, compared with the version before it or with the one in the query.
-pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn one(view: &mut View<'_>) -> Result<Html, Failure> {
     let name = view.asked("name");
     if name.is_empty() || !may_see(view, name) {
         return Err(Failure::Usage("There is no such subject that you may see.".to_owned()));
@@ -255,7 +255,7 @@ pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
     })
 }
 
-fn difference(difference: &Difference) -> Markup {
+fn difference(difference: &Difference) -> Html {
     let mut bytes = 0;
     let lines = difference.lines.iter().map(|it| (it, it.to_string()));
     let lines: Vec<_> = lines
@@ -287,7 +287,7 @@ fn difference(difference: &Difference) -> Markup {
 }
 
 /// The topics that are named by one of these subjects, or whose validation accepts one.
-fn users(view: &mut View<'_>, subjects: BTreeSet<&str>) -> Markup {
+fn users(view: &mut View<'_>, subjects: BTreeSet<&str>) -> Html {
     let keys = PARTS.iter().flat_map(|part| {
         ["schema.validation", "subject.name.strategy"].map(|it| format!("confluent.{part}.{it}"))
     });

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{bytes, count, failure, link};
 use super::{View, records, topics};
@@ -21,7 +21,7 @@ const READ_BYTES_MAX: u64 = 256_000_000;
 const READ_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The form, and the matches once it was sent.
-pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
     let topic = view.topic(view.asked("name"))?;
     let inputs = [
         ("text", "Text", "in key, value or headers"),
@@ -46,7 +46,7 @@ pub fn page(view: &mut View<'_>) -> Result<Markup, Failure> {
     })
 }
 
-fn results(view: &mut View<'_>, topic: &Topic) -> Result<Markup, Failure> {
+fn results(view: &mut View<'_>, topic: &Topic) -> Result<Html, Failure> {
     let from_ms = time(view.asked("from"))?;
     let until_ms = time(view.asked("until"))?;
     let key = view.asked("key");
@@ -70,7 +70,7 @@ fn results(view: &mut View<'_>, topic: &Topic) -> Result<Markup, Failure> {
         // The wait is for a broker that throttles, or whose high watermark is behind after an election.
         match block_on(fetcher.poll(&mut *view.cluster, Duration::from_millis(100), |_| ())) {
             Ok(mut fetched) => {
-                let all = fetched.pop().map(|it| it.records).unwrap_or_default();
+                let all = fetched.pop().map_or_default(|it| it.records);
                 let place = (index, fetcher.positions[&index]);
                 // Small values may have long JSON, so one fetch can take long too. The wait for schemas has its own limit.
                 let fetched_at = Instant::now();

@@ -1,7 +1,7 @@
 //! The part of the overview that shows where the time of requests goes.
 
 use flowstone_wire::symptoms::{RequestTimes, SlowRequests};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{UNKNOWN, count, link, span};
 use crate::doctor::ClusterFacts;
@@ -10,7 +10,7 @@ use crate::doctor::ClusterFacts;
 const SLOW_ROWS_MAX: usize = 20;
 
 /// Nothing if no broker tells its times, as with Apache Kafka.
-pub fn sections(facts: &ClusterFacts) -> Markup {
+pub fn sections(facts: &ClusterFacts) -> Html {
     let mut slow: Vec<_> = facts.slow.iter().collect();
     slow.sort_by_key(|(broker, it)| (it.age_seconds, *broker));
     let rows: Vec<_> =
@@ -35,7 +35,7 @@ pub fn sections(facts: &ClusterFacts) -> Markup {
     }
 }
 
-fn slow_row(broker: i32, requests: &SlowRequests) -> Markup {
+fn slow_row(broker: i32, requests: &SlowRequests) -> Html {
     let SlowRequests { request, waited_for, stage, partition, .. } = requests;
     html! {
         tr {
@@ -55,7 +55,7 @@ fn slow_row(broker: i32, requests: &SlowRequests) -> Markup {
     }
 }
 
-fn times_row(broker: i32, times: &RequestTimes) -> Markup {
+fn times_row(broker: i32, times: &RequestTimes) -> Html {
     html! {
         tr {
             td { a href={ "broker?id=" (broker) } { (broker) } }

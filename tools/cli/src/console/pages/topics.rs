@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{badge, bytes, count, filter, known, link, paged, tile};
 use super::{View, chart};
@@ -34,7 +34,7 @@ impl Health {
         topic.partitions.iter().map(Self::of).max().unwrap_or(Self::InSync)
     }
 
-    fn badge(self) -> Markup {
+    fn badge(self) -> Html {
         match self {
             Self::InSync => badge("ok", "in sync"),
             Self::UnderReplicated => badge("warning", "under-replicated"),
@@ -56,7 +56,7 @@ fn remote_sizes(view: &mut View<'_>, is_wanted: impl Fn(&str) -> bool) -> BTreeM
     wanted.filter_map(|(place, it)| Some((place, it.known_remote_bytes()?))).collect()
 }
 
-fn size_headers(remote: &BTreeMap<Place, u64>) -> Markup {
+fn size_headers(remote: &BTreeMap<Place, u64>) -> Html {
     html! { @if remote.is_empty() { th.n { "Size" } } @else { th.n { "Local size" } th.n { "Remote size" } } }
 }
 
@@ -67,7 +67,7 @@ fn size_of(sizes: &BTreeMap<Place, u64>, topic: &Topic) -> String {
 
 /// All topics, the broken ones first.
 #[expect(clippy::unnecessary_wraps, reason = "all pages have one type")]
-pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn list(view: &mut View<'_>) -> Result<Html, Failure> {
     view.history.sample(&mut view.cluster, &view.serving, |_| true);
     let remote = remote_sizes(view, |_| true);
     let sizes = sizes(view);
@@ -104,7 +104,7 @@ pub fn list(view: &mut View<'_>) -> Result<Markup, Failure> {
 }
 
 /// One topic, with its broken partitions first.
-pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
+pub fn one(view: &mut View<'_>) -> Result<Html, Failure> {
     let topic = view.topic(view.asked("name"))?;
     let is_it = |name: &str| name == topic.name;
     let ends = view.history.sample(&mut view.cluster, &view.serving, is_it);
@@ -150,7 +150,7 @@ pub fn one(view: &mut View<'_>) -> Result<Markup, Failure> {
 }
 
 /// The name of a topic, and the links to its pages. `current` is the name of the page that shows it.
-pub fn title(topic: &Topic, current: &str) -> Markup {
+pub fn title(topic: &Topic, current: &str) -> Html {
     html! {
         div.title { h1 { (topic.name) } (Health::of_topic(topic).badge()) }
         p.tabs {

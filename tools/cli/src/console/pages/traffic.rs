@@ -1,6 +1,6 @@
 //! The traffic on the first page: a small chart for each measure, and the busiest topics.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{bytes, known, link, rate};
 use super::{View, chart};
@@ -28,7 +28,7 @@ const COLUMNS: [Column; 4] = [
 ];
 
 /// Takes a sample, and shows the topics that are not internal.
-pub fn section(view: &mut View<'_>) -> Markup {
+pub fn section(view: &mut View<'_>) -> Html {
     view.history.sample(&mut view.cluster, &view.serving, |_| true);
     let has_counters = view.history.sample_counters(&mut view.cluster, &view.serving);
     let columns = if has_counters { &COLUMNS[..] } else { &COLUMNS[..1] };

@@ -57,8 +57,7 @@ impl Record {
     }
 
     fn of(key: &[u8]) -> Option<Self> {
-        let mut parts =
-            key.chunks_exact(4).map(|part| u32::from_be_bytes(part.try_into().expect("4")));
+        let mut parts = key.as_chunks().0.iter().copied().map(u32::from_be_bytes);
         let mut next = || parts.next();
         Some(Self { life: next()?, boot: next()?, partition: next()?, number: next()? })
     }

@@ -24,7 +24,7 @@ fn nested(head: &[u8], count: usize, inner: &[u8]) -> Vec<u8> {
 fn check_all_forms(schema: &Schema, references: &[(&str, &str)]) {
     assert_eq!(schema.check_new(), Ok(()));
     let served = try_compile(&schema.serialized().unwrap(), references).unwrap();
-    assert!(served.text(Form::Normalized) == schema.text(Form::Normalized));
+    assert_eq!(served.text(Form::Normalized), schema.text(Form::Normalized));
     assert_eq!(served.incompatibilities(schema), Ok(Vec::new()));
 }
 

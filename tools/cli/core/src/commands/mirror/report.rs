@@ -414,7 +414,7 @@ impl Verify {
             stopped += block_on(note_uncompared(flow, &compared))?;
         }
         if table.is_empty() || !missing.is_empty() {
-            let names = missing.first().map(|name| format!(" named {name}")).unwrap_or_default();
+            let names = missing.first().map_or_default(|name| format!(" named {name}"));
             bail!(Failure::Usage(format!("no flow with mode = exact has a mirror topic{names}")));
         }
         table.print(common.json)?;

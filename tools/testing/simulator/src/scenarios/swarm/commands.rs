@@ -97,7 +97,7 @@ async fn create_as(run: &Run, topic: NewTopic) {
 
 /// Gives a topic one more partition.
 pub async fn add_partition(run: &Run, step: Step) -> Option<()> {
-    let topic = Some(step.topic).filter(|_| !copies::may_stop(run))?;
+    let topic = (!copies::may_stop(run)).then_some(step.topic)?;
     let count = run.partition_counts.borrow()[topic] + 1;
     run.tell(format_args!("give {topic} {count} partitions"));
     run.insist("CreatePartitions", async |client| {

@@ -257,7 +257,7 @@ impl Faults {
             _ => Trouble::Other,
         });
         run.struck.borrow_mut().extend(node.filter(|_| !is_brief || harm == Harm::StalledDisk));
-        let whom = node.map(|id| format!(" node {id}")).unwrap_or_default();
+        let whom = node.map_or_default(|id| format!(" node {id}"));
         run.tell(format_args!("{}{whom} for {:?}", step.row.name, step.length));
         let until = now().after(step.length);
         self.all.borrow_mut().push(Fault { harm, node, is_brief, step, until });
@@ -374,7 +374,7 @@ pub fn fail_disk(run: &Run, step: Step) -> Option<()> {
 /// The random faults of the other scenarios. Other steps add the kills and the power losses.
 pub fn make_flaky(run: &Run, step: Step) -> Option<()> {
     let machine =
-        strike(run, Some(step).filter(|_| !run.faults.has(Harm::Flaky))?, Harm::Flaky)?.machine;
+        strike(run, (!run.faults.has(Harm::Flaky)).then_some(step)?, Harm::Flaky)?.machine;
     let control = &run.control;
     let members = &run.site().members;
     let others: Vec<_> = members.iter().map(|it| it.machine).filter(|it| *it != machine).collect();

@@ -74,7 +74,7 @@ async fn keep_checking(run: &Run) {
         let checks = async {
             let facts = ask(&mut run.client()).await;
             let nodes = run.site().members.iter().map(|it| it.id);
-            run.clients.claims.set(facts.map(|it| Claims::of(&it, nodes)).unwrap_or_default());
+            run.clients.claims.set(facts.map_or_default(|it| Claims::of(&it, nodes)));
         };
         run.clients.turn(checks).await;
     }

@@ -76,7 +76,7 @@ impl Seen {
             let (before, _) = self.newest.replace((Arc::clone(image), offset));
             // The first delta of a restarted node has the whole log, from the features on. Its registrations are not new.
             let delta = delta.filter(|it| !it.features);
-            let brokers = delta.map(|it| it.brokers.clone()).unwrap_or_default();
+            let brokers = delta.map_or_default(|it| it.brokers.clone());
             self.changes.borrow_mut().push(Change { before, after: Arc::clone(image), brokers });
         }
     }

@@ -116,7 +116,7 @@ fn a_replica_that_the_metadata_does_not_know_is_kept() {
         assert_eq!(copied.len(), 2);
         member.boot(control);
         cluster.until("it has looked", async |it| segments(it, member, is_live).is_empty()).await;
-        assert!(segments(&cluster, member, |dir| dir.ends_with("-stray")) == copied);
+        assert_eq!(segments(&cluster, member, |dir| dir.ends_with("-stray")), copied);
     });
 }
 

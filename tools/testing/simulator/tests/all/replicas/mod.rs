@@ -196,8 +196,9 @@ fn producers_that_wait_for_a_follower_hold_up_nobody_else() {
         let mut client = Client::connect(address, PATIENCE).await.unwrap();
         client.ask(8, &MetadataRequest::default()).await.unwrap();
         assert!(now().since(asked) < Duration::from_millis(200), "{:?}", now().since(asked));
-        assert!(
-            cluster.produce_with(address, 200_000, -1).await == Some(ErrorCode::RequestTimedOut)
+        assert_eq!(
+            cluster.produce_with(address, 200_000, -1).await,
+            Some(ErrorCode::RequestTimedOut)
         );
     });
 }

@@ -158,7 +158,7 @@ impl Witness {
     pub fn image(&self) -> (Arc<Image>, Offset) {
         let seen = self.0.borrow();
         let newest = seen.images.last_key_value();
-        newest.map(|(offset, image)| (Arc::clone(image), *offset)).unwrap_or_default()
+        newest.map_or_default(|(offset, image)| (Arc::clone(image), *offset))
     }
 
     /// The offset of a node's latest image.
