@@ -17,12 +17,10 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from clients import PATIENCE_SECONDS, ClientFailed
 
-T = TypeVar("T")
-R = TypeVar("R")
 Json = Any
 
 SCRIPT = Path(__file__).with_name("agent.sh")
@@ -53,7 +51,7 @@ class Login:
     address: str | None = None
 
     @staticmethod
-    def parse(text: str) -> "Login":
+    def parse(text: str) -> Login:
         """[USER@]HOST[=ADDRESS]"""
         target, has_address, address = text.strip().partition("=")
         if not NAME.fullmatch(target) or (has_address and not re.fullmatch(r"[\w:][\w.:-]*", address)):
@@ -77,7 +75,7 @@ class Login:
 LOCAL = Login(None, "127.0.0.1")
 
 
-def in_parallel(function: Callable[[T], R], items: Iterable[T]) -> list[R]:
+def in_parallel[T, R](function: Callable[[T], R], items: Iterable[T]) -> list[R]:
     """Ctrl-C does not wait for the calls. They end when their hosts are closed."""
     pool = ThreadPoolExecutor(64)
     try:
@@ -217,14 +215,14 @@ class Host:
         for answer in [self.send("append", piece, path=path) for piece in pieces]:
             answer.result()
 
-    def start(self, words: Sequence[str], cpus: Sequence[int] = (), cgroup: str | None = None) -> "Program":
+    def start(self, words: Sequence[str], cpus: Sequence[int] = (), cgroup: str | None = None) -> Program:
         program = Program(self, next(self.numbers), os.path.basename(words[0]))
         self.programs[program.number] = program
         launch = [*(f"--cpus={cpu}" for cpu in cpus), *([f"--cgroup={cgroup}"] if cgroup else []), "--", *words]
         program.pid = self.send("start", program=program.number, words=launch, log=program.log).result()
         return program
 
-    def start_blast(self, *words: str, cpus: Sequence[int] = ()) -> "Program":
+    def start_blast(self, *words: str, cpus: Sequence[int] = ()) -> Program:
         return self.start([self.path("flowstone-blast"), *words], cpus)
 
     def run(self, *words: str) -> str:

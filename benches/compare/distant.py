@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
-from typing import TypeVar
 
 import places  # First: it makes tools/testing/clients/harness importable.
 from harness import s3
@@ -27,7 +26,6 @@ from harness.requests import produce
 from harness.tiered import MIB
 from harness.until import until
 
-T = TypeVar("T")
 # The port of a store, and a function that lists a directory.
 Store = tuple[int, Callable[[str], list[str]]]
 
@@ -45,7 +43,7 @@ SEGMENT_MIB_MIN = SEGMENT_MIB * 7 // 8 - 1
 MEMORY = {"flowstone.memory.bytes": str(1 << 30), "flowstone.shards": "2", "flowstone.memory.pretouch": "true"}
 
 
-def on_another_host(work: Callable[[], T]) -> T:
+def on_another_host[T](work: Callable[[], T]) -> T:
     """Runs `work` in a thread that takes a CPU only while the broker and the producer need none. Its threads and processes inherit that."""
 
     def run() -> T:
@@ -59,7 +57,7 @@ def on_another_host(work: Callable[[], T]) -> T:
 class DelayRequests(socketserver.BaseRequestHandler):
     """One connection through the proxy. The kernel passes the responses on, without a copy."""
 
-    server: "Proxy"
+    server: Proxy
 
     def handle(self) -> None:
         with suppress(OSError), socket.create_connection(("127.0.0.1", self.server.upstream)) as store:

@@ -86,7 +86,7 @@ class Search:
             return self.sample(bench, names) | {"failure": failure}
         return self.sample(bench, names)
 
-    def measure(self, running: "Round", names: Mapping[str, str]) -> None:
+    def measure(self, running: Round, names: Mapping[str, str]) -> None:
         """Measures the parts that are not done."""
         bench = running.bench
 

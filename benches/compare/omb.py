@@ -191,7 +191,7 @@ def class_path() -> str:
     return f"{classes}:{libraries}"
 
 
-def wait_for(process: "subprocess.Popen[bytes]", file: Path, text: str, after: str = "") -> None:
+def wait_for(process: subprocess.Popen[bytes], file: Path, text: str, after: str = "") -> None:
     """Waits until the benchmark has written `text` into `file`, behind `after`."""
     until = time.monotonic() + PATIENCE_SECONDS
     while True:

@@ -4,11 +4,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import cycle
 from statistics import median
-from typing import Any, TypeVar
+from typing import Any
 
 import search
 
-K = TypeVar("K")
 Json = Mapping[str, Any]
 
 # In the order of the columns, so that the sides with the same promise are neighbours.
@@ -87,7 +86,7 @@ def results_of(documents: Sequence[Json]) -> list[Result]:
     return sorted(results, key=lambda it: list(COLOURS).index(it.side) if it.side in COLOURS else len(COLOURS))
 
 
-def grouped(results: Iterable[Result], key: Callable[[Result], K]) -> dict[K, list[Result]]:
+def grouped[K](results: Iterable[Result], key: Callable[[Result], K]) -> dict[K, list[Result]]:
     groups: dict[K, list[Result]] = {}
     for result in results:
         groups.setdefault(key(result), []).append(result)

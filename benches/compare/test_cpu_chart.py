@@ -6,7 +6,7 @@ from cpu_chart import CHART, chart, current
 
 
 def test_the_chart_is_up_to_date():
-    assert CHART.read_text(encoding="utf-8") == current(), "run python3 benches/compare/cpu_chart.py"
+    assert CHART.read_text(encoding="utf-8") == current(), "run target/clients/venv/bin/python benches/compare/cpu_chart.py"
 
 
 def test_all_bars_have_one_scale():

@@ -9,9 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import zip_longest
 from pathlib import Path
-from typing import TypeVar
 
-T = TypeVar("T")
 SYSFS = Path("/sys/devices/system/cpu")
 IN_SYSFS = ("cpu*/topology/thread_siblings_list", "cpu*/node*")
 PATTERNS = tuple(f"{SYSFS}/{pattern}" for pattern in IN_SYSFS)
@@ -66,7 +64,7 @@ def allot(cores: Sequence[Core], count: int, brokers: int) -> Allotment:
     return Allotment([cpus_of(part) for part in split(cores[:count], brokers)], cpus_of(cores[count:][::-1] or cores))
 
 
-def split(items: Sequence[T], parts: int) -> list[Sequence[T]]:
+def split[T](items: Sequence[T], parts: int) -> list[Sequence[T]]:
     """Divides cores or drives among brokers. If there are too few, the brokers share them."""
     if len(items) < parts:
         return [[items[part % len(items)]] for part in range(parts)]

@@ -9,17 +9,16 @@ import urllib.parse
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from harness.places import BUILD, FLOWSTONE, FLOWSTONED, free_port
 from harness.until import HANG_SECONDS
 
 PROMETHEUS = BUILD / "tools" / "prometheus" / "usr" / "bin" / "prometheus"
 CLUSTER = "MkU3OEVBNTcwNTJENDM2Qg"
-T = TypeVar("T")
 
 
-def until(look: Callable[[], T], why: Callable[[], object] = lambda: "") -> T:
+def until[T](look: Callable[[], T], why: Callable[[], object] = lambda: "") -> T:
     """Waits for a result that is neither empty nor an error, and gives it."""
     end = time.monotonic() + HANG_SECONDS
     while True:

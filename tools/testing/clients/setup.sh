@@ -12,6 +12,7 @@ mkdir -p "$build/clients"
 build=$(cd "$build" && pwd)
 clients=$build/clients
 libraries=/usr/lib/$(uname -m)-linux-gnu
+python_version=$(cat "$repo/.python-version")
 
 say() { echo "setup: $*"; }
 
@@ -136,7 +137,7 @@ declare_packages() {
 }
 
 copy_jars() {
-  mvn -q -B -f "${pom:-$here/kafka/pom.xml}" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies "${@:2}" \
+  mvn -q -B -f "${pom:-$here/kafka/pom.xml}" org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies "${@:2}" \
     -DincludeScope=runtime -DoutputDirectory="$1" >"$clients/maven.log" 2>&1 || { tail -n 20 "$clients/maven.log" >&2; exit 1; }
 }
 
@@ -186,12 +187,26 @@ bring_applications() {
   mark_done "$stamp"
 }
 
+# Debian 12's Python is older than .python-version. Where the machine lacks that version, uv downloads it.
+new_venv() { # FOLDER
+  local python=python$python_version uv=$build/tools/uv
+  if ! "$python" -c 'import venv, ensurepip' 2>/dev/null; then
+    local -x UV_PYTHON_INSTALL_DIR=$build/tools/python
+    say "Python $python_version, by uv, into $UV_PYTHON_INSTALL_DIR"
+    python3 -m venv "$uv"
+    "$uv/bin/pip" -q --disable-pip-version-check install -r "$here/requirements-uv.txt"
+    "$uv/bin/uv" -q --no-cache python install --no-bin "$python_version"
+    python=$("$uv/bin/uv" --no-cache python find --no-project --managed-python "$python_version")
+  fi
+  "$python" -m venv --clear "$1"
+}
+
 bring_python() {
-  local stamp=python-$(sum_of "$here/requirements.txt" "$here/requirements-old.txt")
+  local stamp=python$python_version-$(sum_of "$here/requirements.txt" "$here/requirements-old.txt")
   done_before "$stamp" && return
   say "Python clients into $clients/venv"
-  rm -rf "$clients/venv" "$clients/old-clients"
-  python3 -m venv "$clients/venv"
+  rm -rf "$clients/old-clients"
+  new_venv "$clients/venv"
   local pip=("$clients/venv/bin/pip" -q --disable-pip-version-check install)
   "${pip[@]}" -r "$here/requirements.txt"
   # An older kafka-python beside the newer one: its own folder, which only its tests put on the path.
@@ -200,11 +215,10 @@ bring_python() {
 }
 
 bring_lint() {
-  local stamp=lint-$(sum_of "$here/requirements-lint.txt")
+  local stamp=lint$python_version-$(sum_of "$here/requirements-lint.txt")
   done_before "$stamp" && return
   say "ruff and mypy into $clients/lint"
-  rm -rf "$clients/lint"
-  python3 -m venv "$clients/lint"
+  new_venv "$clients/lint"
   "$clients/lint/bin/pip" -q --disable-pip-version-check install -r "$here/requirements-lint.txt"
   mark_done "$stamp"
 }
@@ -302,11 +316,10 @@ bring_release-tests() { unpack docker-registry docker-registry "receives the ima
 bring_ansible() {
   bring_login
   local requirements=$repo/packaging/requirements-ansible.txt
-  local stamp=ansible-$(sum_of "$requirements")
+  local stamp=ansible$python_version-$(sum_of "$requirements")
   done_before "$stamp" && return
   say "Ansible into $clients/ansible"
-  rm -rf "$clients/ansible"
-  python3 -m venv "$clients/ansible"
+  new_venv "$clients/ansible"
   "$clients/ansible/bin/pip" -q --disable-pip-version-check install -r "$requirements"
   mark_done "$stamp"
 }
@@ -327,7 +340,7 @@ bring_login() {
 bring_containers() {
   hash micromamba go npm 2>/dev/null || { say "no micromamba, go or npm on this machine: the container tests are left out"; return; }
   local modules=$here/containers/testcontainers
-  local stamp=containers-$(sum_of "$modules"/{pom.xml,python/requirements.txt,node/package.json,go/*}) tools=$build/tools profiles=github.com/moby/profiles/seccomp@v0.3.0
+  local stamp=containers$python_version-$(sum_of "$modules"/{pom.xml,python/requirements.txt,node/package.json,go/*}) tools=$build/tools profiles=github.com/moby/profiles/seccomp@v0.3.0
   done_before "$stamp" && return
   say "Docker with its current seccomp profile, Compose, Testcontainers, Helm and a Kubernetes API server into $tools"
   mkdir -p "$tools/docker"

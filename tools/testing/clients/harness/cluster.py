@@ -126,7 +126,7 @@ class Node(brokers.Broker):
         own = {} if self.kafka else FLOWSTONE_ALONE | {"flowstone.shards": SHARDS[self.role]}
         return {**own, **self.settings}
 
-    def wait_for_answer(self) -> "Node":
+    def wait_for_answer(self) -> Node:
         """A listener with TLS does not answer the plaintext request of the base class, so the log tells."""
         if self.security is None:
             super().wait_for_answer()

@@ -15,7 +15,7 @@ class Repeat:
         self.stops = threading.Event()
         self.end: Future[None] = Future()
 
-    def __enter__(self) -> "Repeat":
+    def __enter__(self) -> Repeat:
         threading.Thread(target=self.run, daemon=True).start()  # A client that hangs must not keep pytest from ending.
         return self
 

@@ -171,5 +171,5 @@ class History:
 
 def finding(flowstone: Command, check: str) -> dict[str, str]:
     """One row of `flowstone doctor`."""
-    rows = json.loads(flowstone.run("doctor --json").stdout)
+    rows: list[dict[str, str]] = json.loads(flowstone.run("doctor --json").stdout)
     return next(row for row in rows if row["check"] == check)
