@@ -32,7 +32,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests need io_uring, loop devices, network namespaces, and a file system that is no overlay.
       options: --init --privileged --volume /dev:/dev --volume /build
     env:
@@ -45,8 +45,15 @@ jobs:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
       # tools/testing/clients/setup.sh installs the rest. Without these three, it leaves tests out.
-      - run: apt-get update && apt-get install -y --no-install-recommends npm
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: tools/testing/clients/node/package.json
+          package-manager-cache: false
       - uses: actions/setup-go@v6
         with:
           go-version-file: tools/testing/clients/go/go.mod

@@ -12,6 +12,6 @@
     <dependency><groupId>io.javalin</groupId><artifactId>javalin</artifactId><version>1.3.0</version></dependency>
     <dependency><groupId>org.apache.bookkeeper.stats</groupId><artifactId>prometheus-metrics-provider</artifactId><version>4.14.4</version></dependency>
     <dependency><groupId>org.asynchttpclient</groupId><artifactId>async-http-client</artifactId><version>2.12.3</version></dependency>
-    <dependency><groupId>org.projectlombok</groupId><artifactId>lombok</artifactId><version>1.18.38</version></dependency>
+    <dependency><groupId>org.projectlombok</groupId><artifactId>lombok</artifactId><version>1.18.48</version></dependency>
   </dependencies>
 </project>

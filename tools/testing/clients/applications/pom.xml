@@ -11,7 +11,7 @@
     <profile>
       <id>debezium</id>
       <dependencies>
-        <dependency><groupId>io.debezium</groupId><artifactId>debezium-connector-postgres</artifactId><version>3.7.1.Final</version></dependency>
+        <dependency><groupId>io.debezium</groupId><artifactId>debezium-connector-postgres</artifactId><version>3.8.0.Final</version></dependency>
       </dependencies>
     </profile>
     <profile>
@@ -25,7 +25,7 @@
     </profile>
     <profile>
       <id>flink-avro</id>
-      <properties><flink.version>2.1.0</flink.version></properties>
+      <properties><flink.version>2.3.0</flink.version></properties>
       <dependencies>
         <dependency><groupId>org.apache.flink</groupId><artifactId>flink-core</artifactId><version>${flink.version}</version></dependency>
         <dependency><groupId>org.apache.flink</groupId><artifactId>flink-sql-avro-confluent-registry</artifactId><version>${flink.version}</version></dependency>

@@ -7,7 +7,7 @@
   <artifactId>kafka-for-tests</artifactId>
   <version>1</version>
   <packaging>pom</packaging>
-  <properties><kafka.version>4.3.1</kafka.version><log4j.version>2.25.3</log4j.version></properties>
+  <properties><kafka.version>4.3.1</kafka.version><log4j.version>2.26.1</log4j.version></properties>
   <dependencies>
     <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId><version>${kafka.version}</version></dependency>
     <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka-tools</artifactId><version>${kafka.version}</version></dependency>
