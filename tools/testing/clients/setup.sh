@@ -211,6 +211,7 @@ bring_python() {
   "${pip[@]}" -r "$here/requirements.txt"
   # An older kafka-python beside the newer one: its own folder, which only its tests put on the path.
   "${pip[@]}" --no-deps --target "$clients/old-clients" -r "$here/requirements-old.txt"
+  mv "$clients/old-clients/six.py" "$clients/old-clients/kafka/vendor/"
   mark_done "$stamp"
 }
 

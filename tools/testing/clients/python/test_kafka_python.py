@@ -25,8 +25,6 @@ CASES += [("1.0.0", "lz4"), ("2.0.0", "none"), ("2.1.0", "zstd"), ("2.5.0", "zst
 @pytest.mark.parametrize(("version", "codec"), CASES)
 @pytest.mark.parametrize("library", [OLD, TODAY], ids=["kafka-python-2.0.2", "kafka-python-3"])
 def test_round_trip(broker, name, library, version, codec):
-    if library is OLD and sys.version_info >= (3, 12):
-        pytest.skip("kafka-python 2.0.2 does not load in Python 3.12 and later")
     environment = os.environ | ({"PYTHONPATH": str(library)} if library else {})
     command = [sys.executable, str(HERE / "python" / "old_client.py"), broker.bootstrap, name, version, codec, str(HANG_SECONDS)]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=HANG_SECONDS, check=False)
