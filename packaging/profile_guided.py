@@ -33,14 +33,12 @@ def compiler_fact(name: str) -> str:
     return str(re.findall(rf"^{name}: (.*)", subprocess.check_output(["rustc", "-vV"], cwd=REPO, text=True), re.MULTILINE)[0])
 
 
-def llvm_profdata() -> str:
+def llvm_profdata() -> Path:
     """The tool must be of the same LLVM as the compiler."""
-    major = compiler_fact("LLVM version").partition(".")[0]
-    of_rustup = Path(subprocess.check_output(["rustc", "--print", "target-libdir"], cwd=REPO, text=True).strip()).parent / "bin" / "llvm-profdata"
-    found = shutil.which(of_rustup) or shutil.which(f"llvm-profdata-{major}")
-    if found is None:
-        sys.exit(f"profile_guided.py: llvm-profdata {major} is missing: run `rustup component add llvm-tools`, or install Debian's llvm-{major}")
-    return found
+    tool = Path(subprocess.check_output(["rustc", "--print", "target-libdir"], cwd=REPO, text=True).strip()).parent / "bin" / "llvm-profdata"
+    if not tool.exists():
+        sys.exit("profile_guided.py: llvm-profdata is missing: run `rustup component add llvm-tools`")
+    return tool
 
 
 class Build:

@@ -32,7 +32,6 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: rustup component add llvm-tools
       - run: python3 packaging/release.py build "$GOAL"
         env:
           GOAL: ${{ matrix.goal }}

@@ -76,11 +76,6 @@ declare_packages() {
         want zlib1g-dev "gzip in librdkafka's test suite" test -e /usr/include/zlib.h
         want rapidjson-dev "librdkafka's tests of its statistics" test -e /usr/include/rapidjson/rapidjson.h ;;
       valgrind) want valgrind "counts instructions, which a loaded machine does not change" valgrind --version ;;
-      profdata)
-        local llvm
-        llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
-        [ -x "$(rustc --print target-libdir)/../bin/llvm-profdata" ] ||
-          want "llvm-$llvm" "merges the counts for profile-guided optimisation; rustup's component llvm-tools also does" "llvm-profdata-$llvm" --version ;;
       perf) want linux-perf "profiles the broker" perf --version ;;
       xfs) want xfsprogs "makes the XFS whose power is cut" mkfs.xfs -V ;;
       network)
@@ -130,7 +125,7 @@ declare_packages() {
         want perl "builds the FIPS module" perl -MFindBin -e 1
         want unifdef "checks the source of the FIPS module" command -v unifdef ;;
       lint) want python3-venv "ruff and mypy, in a virtual environment" python3 -c 'import venv, ensurepip' ;;
-      node | go | takeover | deny | inferno | promtool | seaweedfs | minio | released) ;;
+      node | go | takeover | deny | profdata | inferno | promtool | seaweedfs | minio | released) ;;
       *) echo "setup.sh: unknown thing '$thing'" >&2; exit 2 ;;
     esac
   done
@@ -431,6 +426,13 @@ bring_minio() {
   micromamba create -q -y -p "$build/tools/minio" -c conda-forge minio-server=2025.01.20.14.49.07
 }
 
+# The tool must be of the compiler's LLVM, which is newer than any of Debian 12.
+bring_profdata() {
+  [ -x "$(rustc --print target-libdir)/../bin/llvm-profdata" ] && return
+  say "rustup's component llvm-tools, which merges the counts for profile-guided optimisation"
+  rustup component add llvm-tools
+}
+
 bring_inferno() {
   [ -x "$build/tools/bin/inferno-flamegraph" ] && return
   say "inferno, which draws flame graphs, into $build/tools (a minute or two, once)"
@@ -440,5 +442,5 @@ bring_inferno() {
 declare_packages "$@"
 install_packages
 for thing in "$@"; do
-  case $thing in base | kcat | kerberos | chromium | profdata | perf | xfs | faketime | network | image | packages | repository | package-tests | machine) ;; *) "bring_$thing" ;; esac
+  case $thing in base | kcat | kerberos | chromium | perf | xfs | faketime | network | image | packages | repository | package-tests | machine) ;; *) "bring_$thing" ;; esac
 done
