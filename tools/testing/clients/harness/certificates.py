@@ -32,7 +32,9 @@ class Authority:
         folder.mkdir(parents=True, exist_ok=True)
         self.folder = folder
         self.key, self.certificate = folder / "ca.key", folder / "ca.pem"
-        openssl(*new_key(self.key), "-x509", "-days", "90", "-subj", f"/CN={name}", "-out", str(self.certificate))
+        # Python's default context refuses a CA without a key usage.
+        usage = ["-addext", "keyUsage=critical,keyCertSign,cRLSign"]
+        openssl(*new_key(self.key), "-x509", *usage, "-days", "90", "-subj", f"/CN={name}", "-out", str(self.certificate))
 
     def sign(self, name: str, subject: str, hosts: str = "") -> Identity:
         """Makes a key and a certificate. `hosts` are alternative names, such as DNS:localhost,IP:127.0.0.1."""
