@@ -1,9 +1,11 @@
 //! Lists the daemon's modules and the crates that it is built from: `flowstone.log.filter` names them.
+//! Also gives the daemon a build id, by which a debugger finds its symbols. Not every C compiler adds one.
 
 use std::path::Path;
 use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
+    println!("cargo::rustc-link-arg-bins=-Wl,--build-id=sha1");
     let mut modules = Vec::new();
     for path in [
         "base",
