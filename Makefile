@@ -85,7 +85,7 @@ test-arm: cargo ## Cross-compiles for ARM, and runs the tests of the runtime, th
 test-kernel: build ## Runs the runtime's tests and power losses on Debian's Linux 6.1, in a virtual machine. Needs root.
 	@$(SETUP) python machine
 	@python3 tools/testing/gate/rust.py
-	@PYTHONPATH=packaging/tests $(PYTEST) packaging/tests/test_kernel.py
+	@PYTHONPATH=packaging/tests:packaging $(PYTEST) packaging/tests/test_kernel.py
 
 mutants: cargo ## Breaks one rule of the product after another on purpose, and shows that the simulators find each.
 	@$(SETUP) base

@@ -40,6 +40,8 @@ with it unchanged. A record is acknowledged once it is on stable storage."""
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 # The newest symbols that RHEL 9 has, the oldest of the systems in docs/install.md.
 OLDEST = {"GLIBC": (2, 34), "GCC": (7, 0)}
+# Debian's own libraries. A compiler from elsewhere may put its libgcc before them in ld.so.conf.
+DEBIAN_LIBRARIES = f"/lib/{platform.machine()}-linux-gnu"
 EXECUTABLE, PLAIN, SECRET = 0o755, 0o644, 0o640
 
 # Where flowstone-fips keeps its module, and the configuration that its installation writes. The programs know the latter, too.
@@ -265,7 +267,7 @@ def libraries(tree: Tree, work: Path) -> str:
     (work / "debian").mkdir(exist_ok=True)
     (work / "debian/control").write_text("Source: flowstone\n\nPackage: flowstone\nArchitecture: any\n")
     programs = [tree.root / "usr/bin" / name for name in PROGRAMS]
-    return output("dpkg-shlibdeps", "-O", *programs, cwd=work).strip().removeprefix("shlibs:Depends=")
+    return output("dpkg-shlibdeps", "-O", f"-l{DEBIAN_LIBRARIES}", *programs, cwd=work).strip().removeprefix("shlibs:Depends=")
 
 
 def debs(product: Product, out: Path, work: Path, env: Mapping[str, str]) -> list[Path]:

@@ -22,7 +22,7 @@ from datetime import UTC, datetime
 from pathlib import Path, PurePosixPath
 
 import notices
-from build import ARCHITECTURES, EXECUTABLE, HERE, PLAIN, REPO, SUMMARY, commit_time, output
+from build import ARCHITECTURES, DEBIAN_LIBRARIES, EXECUTABLE, HERE, PLAIN, REPO, SUMMARY, commit_time, output
 from profile_guided import PROGRAMS
 
 # The user of apache/kafka and cp-kafka, so their volumes can be written.
@@ -91,7 +91,7 @@ class Archive:
 def add_system(root: Archive, binaries: Path) -> None:
     """The tools, the libraries of all programs, the public CAs, and the licences of their packages."""
     tools = {name: shutil.which(program) or sys.exit(f"build_image.py: {program} is missing: run `make image`") for name, program in TOOLS.items()}
-    linked = output("ldd", *tools.values(), KERBEROS, *(binaries / name for name in PROGRAMS))
+    linked = output("ldd", *tools.values(), KERBEROS, *(binaries / name for name in PROGRAMS), env=os.environ | {"LD_LIBRARY_PATH": DEBIAN_LIBRARIES})
     libraries = sorted({str(KERBEROS), *re.findall(r"(/\S+) \(0x", linked)})
     for applet in output(tools["busybox"], "--list").split():
         root.link(f"/usr/bin/{applet}", "busybox")

@@ -8,6 +8,7 @@ import sys
 from functools import cache
 from pathlib import Path
 
+from build import DEBIAN_LIBRARIES
 from folders import PACKAGING, REPO
 
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
@@ -27,11 +28,11 @@ def programs() -> Path:
     return folder
 
 
-def pack(script: Path, source: list[str], out: Path, version: str) -> dict[str, Path]:
+def pack(script: Path, source: list[str], out: Path, version: str, **variables: str) -> dict[str, Path]:
     """All packages of one version, each by its name and kind, such as `flowstone.deb`."""
     command = [sys.executable, str(script), "--binaries", *source, "--out", str(out)]
     given = {"VERSION": version, "LEVEL": "0", "SOURCE_DATE_EPOCH": "1700000000", "PACKAGER": "Test <test@example.com>"}
-    done = subprocess.run(command, env=os.environ | given, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, env=os.environ | given | variables, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         raise RuntimeError(done.stdout + done.stderr)
     names = {path: re.match("[a-z-]*[a-z]", path.name) for path in out.iterdir()}
@@ -60,4 +61,5 @@ def released_packages(version: str) -> dict[str, Path]:
     shutil.rmtree(folder, ignore_errors=True)
     (source := folder / "source").mkdir(parents=True)
     subprocess.run(["tar", "-x", "-C", source], input=subprocess.check_output(["git", "archive", commit], cwd=REPO), check=True)
-    return pack(source / "packaging/build.py", [str(BUILD / "released" / commit)], folder / "packages", version)
+    # The scripts of these releases take the first library that the machine has.
+    return pack(source / "packaging/build.py", [str(BUILD / "released" / commit)], folder / "packages", version, LD_LIBRARY_PATH=DEBIAN_LIBRARIES)
