@@ -231,7 +231,8 @@ bring_librdkafka() {
   (
     cd "$clients/librdkafka"
     sed -i -f "$here/librdkafka/0113.sed" tests/0113-cooperative_rebalance.cpp
-    ./configure --disable-debug-symbols --disable-gssapi --disable-curl --disable-lz4-ext
+    # Without this flag, GCC 15 and later refuse Debian's RapidJSON, and the tests that need it skip themselves.
+    ./configure --CXXFLAGS=-Wno-template-body --disable-debug-symbols --disable-gssapi --disable-curl --disable-lz4-ext
     make -j"$(nproc)" libs
     make -C tests -j"$(nproc)" build
   ) >"$clients/librdkafka.log" 2>&1 || { tail -n 20 "$clients/librdkafka.log" >&2; exit 1; }
