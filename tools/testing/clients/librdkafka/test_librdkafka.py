@@ -58,6 +58,8 @@ SECONDS_MAX = 1500
 # The last subtest of 0142 ends so in about half of its runs, on Apache Kafka too (left-out.md).
 RACE_IN_0142 = re.compile(r"do_test_share_reauth_failure:.* failed at .*\n.*GroupCoordinator: SASL authentication error: SaslAuthenticateRequest failed: .* in state DOWN")
 RACE_ATTEMPTS = 20
+# A copy, because pytest changes os.environ between tests, while the threads here read it.
+INHERITED = dict(os.environ)
 
 
 class Case(NamedTuple):
@@ -190,7 +192,7 @@ def run_once(case, target, folder, selection):
     # -L leaves out the tests that need no broker.
     command = [str(TESTS / "test-runner"), "-L", "-p1"]
     with (folder / "output").open("wb") as output:
-        done = subprocess.run(command, cwd=TESTS, env=os.environ | environment | selection, stdout=output, stderr=output, timeout=SECONDS_MAX, check=False)
+        done = subprocess.run(command, cwd=TESTS, env=INHERITED | environment | selection, stdout=output, stderr=output, timeout=SECONDS_MAX, check=False)
     for node in target.nodes:
         assert node.alive(), node.log_tail()
     return done.returncode, re.sub(r"\x1b\[[0-9;]*m", "", (folder / "output").read_text(errors="replace"))
