@@ -41,14 +41,14 @@ def machine(tmp_path_factory):
     with Machine(image(BUILD / "tools"), tmp_path_factory.mktemp("machine"), files, port) as machine:
         assert machine.run("uname -r").startswith("6.1.")
         # The tests know the build directory, and keep their files in it.
-        machine.run(f"mkfs.ext4 -q /dev/nvme0n1; mkdir -p {BUILD}; mount /dev/nvme0n1 {BUILD}; mkdir -p {BUILD}/tmp {BUILD}/debug/deps; chmod +x *")
+        machine.run(f"mkfs.ext4 -q /dev/nvme0n1; mkdir -p {BUILD}; mount /dev/nvme0n1 {BUILD}; mkdir -p {BUILD}/tmp; chmod +x *")
         yield machine
 
 
 def test_the_runtime(machine):
     failures, count = [], 0
     for binary in of_runtime():
-        machine.run(f"cp {binary.name} {binary}")
+        machine.run(f"install -D {binary.name} {binary}")
         names = [line.removesuffix(": test") for line in machine.run(f"{binary} --list --format terse").splitlines()]
         # The simulated runtime does not use the kernel.
         for name in (it for it in names if not it.startswith("sim") and "timing_" not in it):
