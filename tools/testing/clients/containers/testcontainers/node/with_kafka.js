@@ -4,11 +4,13 @@
 const { execFileSync } = require('node:child_process');
 const fs = require('node:fs');
 const { KafkaContainer } = require('@testcontainers/kafka');
+const { Wait } = require('testcontainers');
 
 const SASL_PORT = 9096;
 
 async function main([image, mode, command, ...words]) {
-  const container = new KafkaContainer(image);
+  // Without a strategy, the module waits for no broker. With testcontainers 12.2.4 it also ignores this one, so package.json has 12.2.0.
+  const container = new KafkaContainer(image).withWaitStrategy(Wait.forListeningPorts());
   if (mode.includes('kraft')) container.withKraft();
   if (mode.includes('sasl')) {
     const keystore = { content: fs.readFileSync(process.env.KEYSTORE), passphrase: process.env.KEYSTORE_PASSWORD };
