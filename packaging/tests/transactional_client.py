@@ -2,6 +2,7 @@
 
 For each line of its input, it prints the longest time between two commits of records since the line before, in seconds.
 At the end of its input, it reads the copies, and fails unless each record is there once and in order.
+Its arguments are further settings of the transactional producer, as KEY=VALUE.
 """
 
 import select
@@ -32,7 +33,7 @@ class Application:
         """Joins the group."""
         self.settings = SETTINGS | {"sasl.password": Path("secrets/clients/shop.password").read_text().strip()}
         self.source = Producer(self.settings | {"enable.idempotence": True})
-        self.copier = Producer(self.settings | {"transactional.id": "shop"})
+        self.copier = Producer(self.settings | {"transactional.id": "shop"} | dict(it.split("=") for it in sys.argv[1:]))
         self.member = Consumer(self.settings | {"group.id": "shop", "enable.auto.commit": False, "auto.offset.reset": "earliest"})
         self.key = uuid.uuid4().bytes
         self.sent = 0

@@ -97,6 +97,37 @@ def test_librdkafka_sends_offsets_after_the_coordinator_of_its_group_is_killed(c
 
 
 @pytest.mark.whole
+@pytest.mark.jvm
+def test_an_idle_timeout_ends_librdkafkas_hang_if_kafka_coordinates_the_transaction(cluster):
+    """The remedy of docs/transactions.md. Kafka does not close the connection of a producer that waits for a lost group coordinator."""
+    kafka, lost = cluster.brokers[:2]
+    kafka.change_to(kafka=True)
+    cluster.wait_until_whole()
+    cluster.create_topic("orders", PARTITIONS)
+    producers = {name: begin(cluster.bootstrap, name, more={"connections.max.idle.ms": 5000}) for name in IDS}
+    groups = {}
+    for name in IDS:
+        with Consumer(cluster.client | {"group.id": name}) as consumer:
+            consumer.committed([TopicPartition("orders", 0)], HANG_SECONDS)
+            groups[name] = consumer.consumer_group_metadata()
+    producer = next(it for name, it in producers.items() if cluster.leader("__transaction_state", ord(name) % 3) is kafka)
+    group = next(it for name, it in groups.items() if cluster.leader("__consumer_offsets", ord(name) % 3) is lost)
+
+    def commit(value):
+        write(producer, "orders", value, PARTITIONS)
+        producer.send_offsets_to_transaction([TopicPartition("orders", 0, 1)], group, HANG_SECONDS)
+        producer.commit_transaction(HANG_SECONDS)
+        producer.begin_transaction()
+
+    commit("before")
+    lost.stop()
+    # From Metadata without that broker, librdkafka ends the broker's thread.
+    until(lambda: lost.number not in producer.list_topics("orders", HANG_SECONDS).brokers)
+    commit("after")
+    until_read(cluster, "orders", ["before", "after"])
+
+
+@pytest.mark.whole
 @pytest.mark.skipif(chosen() is Kafka, reason="librdkafka hangs on Kafka")
 def test_busy_librdkafka_producers_survive_the_kill_of_both_their_coordinators(run_folder):
     settings = SETTINGS | {"transaction.state.log.num.partitions": "1", "offsets.topic.num.partitions": "1"}

@@ -7,10 +7,10 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaExcepti
 from harness.until import HANG_SECONDS
 
 
-def begin(bootstrap: str, transactional_id: str, timeout_ms: int = 600_000) -> Producer:
-    """A producer in a transaction."""
+def begin(bootstrap: str, transactional_id: str, timeout_ms: int = 600_000, more: dict[str, int] | None = None) -> Producer:
+    """A producer in a transaction, with `more` settings."""
     settings = {"transactional.id": transactional_id, "transaction.timeout.ms": timeout_ms, "reconnect.backoff.max.ms": 500, "log_level": 0}
-    producer = Producer({"bootstrap.servers": bootstrap, **settings})
+    producer = Producer({"bootstrap.servers": bootstrap, **settings, **(more or {})})
     producer.init_transactions(HANG_SECONDS)
     producer.begin_transaction()
     return producer
