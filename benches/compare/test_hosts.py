@@ -138,7 +138,7 @@ def test_hosts_end_their_brokers_when_the_network_is_silent_or_the_run_is_killed
 @pytest.mark.timing
 def test_each_unfit_host_is_named_within_a_minute(tmp_path):
     scripts = {
-        "a": 'mount --bind /dev/null "$(realpath "$(command -v java)")"',
+        "a": 'for java in $(which -a java); do mount --bind /dev/null "$(realpath "$java")"; done',
         "b": "mount -t tmpfs -o size=1m none /mnt",
         "c": "nft add rule ip faults arriving tcp dport 19193 drop; mount -t tmpfs -o size=1g none /mnt",
         "d": "cp /bin/sleep /run/flowstoned; /run/flowstoned 1h &",
