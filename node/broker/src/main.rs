@@ -9,7 +9,9 @@ use flowstone_config::{
     Config, DataEncryption, File, Loaded, LogFormat, Outside, Problems, reference,
 };
 use flowstone_host::{Root, is_dir_encrypted};
-use flowstone_runtime::{Plan, launch, launch_unpinned, probe, set_memory_limit, set_zero_copy};
+use flowstone_runtime::{
+    Host, Plan, launch, launch_unpinned, probe, set_memory_limit, set_zero_copy,
+};
 use flowstone_store::{Action, StorageError};
 use flowstone_tls::{fips, fips_status};
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -150,6 +152,8 @@ fn main() -> ExitCode {
             Err(why) => return fail(EXIT_USAGE, &why),
         },
     };
+    // The probe is quickest before the threads of the signals and of the log exist.
+    let host = probe();
     if rustix::process::getpid().is_init() {
         // The kernel drops a signal for the first process of a container, unless that process has a handler.
         flowstone_runtime::catch_termination();
@@ -179,7 +183,7 @@ fn main() -> ExitCode {
     for warning in warnings {
         warn!("{warning}");
     }
-    let outcome = run(config, dev);
+    let outcome = host.map_err(anyhow::Error::from).and_then(|host| run(config, &host, dev));
     let is_log_written = log_writer::flush();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -248,11 +252,10 @@ fn log_to_stderr(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn run(config: Config, dev: bool) -> anyhow::Result<()> {
+fn run(config: Config, host: &Host, dev: bool) -> anyhow::Result<()> {
     if !config.settings.core_dumps {
         forbid_core_dumps();
     }
-    let host = probe()?;
     // Under a CPU quota, the shards are not pinned. Other containers use the same CPUs, and all of
     // them would pin their shards to the first CPUs.
     let cpu_quota = host.cpu_quota.filter(|_| config.settings.cpus.is_none());

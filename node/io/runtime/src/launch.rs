@@ -11,8 +11,6 @@ use std::io;
 use std::sync::mpsc::{self, Sender};
 use std::thread::{self, JoinHandle};
 
-use rustix::process::{Resource, getrlimit};
-
 pub(crate) use io_choice::ring_if_chosen;
 pub use io_choice::{Io, IoInUse, IoInterface, io_in_use, set_io};
 pub(crate) use probe::NO_THREAD;
@@ -59,7 +57,6 @@ where
     assert!(count > 0, "a plan without a shard");
     topology::note_allowed()?;
     ring::size_pools(thread::available_parallelism().map_or(count, usize::from));
-    grow_descriptor_table();
     let mut shards = Vec::with_capacity(count);
     for (index, cpu) in cpus.into_iter().enumerate() {
         let shard = open_shard(index, count, cpu, main.clone());
@@ -85,18 +82,6 @@ where
         thread.join().expect("a panic ends the process");
     }
     Ok(())
-}
-
-/// The kernel doubles the table of descriptors when it is full, and the thread that fills it then sleeps for milliseconds. The
-/// table never shrinks, so one high descriptor settles that before the shards run.
-fn grow_descriptor_table() {
-    /// A table of this size takes 2 MiB of the kernel's memory.
-    const DESCRIPTORS_MAX: u64 = 1 << 18;
-    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).min(DESCRIPTORS_MAX);
-    // If this fails, the table grows on demand.
-    if let Ok((any, _)) = io::pipe() {
-        let _ = rustix::io::fcntl_dupfd_cloexec(any, limit as i32 - 1);
-    }
 }
 
 /// Starts a shard's thread. It opens what it needs, then waits for the signal to run `main`.

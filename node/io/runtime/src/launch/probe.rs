@@ -138,13 +138,16 @@ pub enum ProbeError {
     },
 }
 
-/// Checks whether shards can run here. Raises the soft limit of open files to the hard one.
+/// Checks whether shards can run here. Raises the soft limit of open files to the hard one, and grows the table of descriptors.
+///
+/// Call it before the process starts a thread. With a second thread, the kernel needs tens of milliseconds to grow the table.
 pub fn probe() -> Result<Host, ProbeError> {
     let topology = Topology::read()
         .map_err(|error| ProbeError::Other { what: "reading the CPU affinity", error })?;
     let shards = topology.cpus.len();
     let locked_memory = getrlimit(Resource::Memlock).current;
     let limits = Limits { open_files: raise_open_files()?, locked_memory };
+    grow_descriptor_table(limits.open_files);
     let groups = ControlGroups::of_process();
     let memory_bytes = memory_bytes(&groups);
     let cpu_quota = groups.cpu_quota(shards);
@@ -253,6 +256,18 @@ fn raise_open_files() -> Result<Option<u64>, ProbeError> {
         ProbeError::Other { what: "raising the limit of open files", error: error.into() }
     })?;
     Ok(maximum)
+}
+
+/// The kernel doubles the table of descriptors when it is full, and the thread that fills it then sleeps for milliseconds. The
+/// table never shrinks, so one high descriptor settles that before the shards run.
+fn grow_descriptor_table(open_files: Option<u64>) {
+    /// A table of this size takes 2 MiB of the kernel's memory.
+    const DESCRIPTORS_MAX: u64 = 1 << 18;
+    let limit = open_files.unwrap_or(u64::MAX).min(DESCRIPTORS_MAX);
+    // If this fails, the table grows on demand.
+    if let Ok((any, _)) = io::pipe() {
+        let _ = rustix::io::fcntl_dupfd_cloexec(any, limit as i32 - 1);
+    }
 }
 
 /// The machine's memory, or the limit of a control group if that is lower.

@@ -325,6 +325,7 @@ fn status_of(task: &Path, name: &str) -> Option<String> {
 
 #[test]
 fn the_table_of_descriptors_is_large_before_a_shard_runs() {
+    flowstone_runtime::probe().unwrap();
     on_one_shard(|| async {
         let size: u64 = status_of(Path::new("/proc/self"), "FDSize:").unwrap().parse().unwrap();
         assert!(size >= flowstone_runtime::open_files_max().unwrap().min(1 << 16), "{size}");
