@@ -167,6 +167,11 @@ impl NodeState {
     pub fn has_lost_metadata(&self) -> bool {
         !self.metadata.exists() || self.metadata.is_damaged
     }
+
+    /// Whether its disks show that it has been a broker of the cluster. A new disk does not.
+    pub const fn has_run_as_broker(&self) -> bool {
+        self.broker_epoch >= 0 || !self.replicas.is_empty() || !self.kept_logs.is_empty()
+    }
 }
 
 impl Replica {

@@ -76,7 +76,7 @@ impl<'a> Sources<'a> {
         let has_lost_changes = |node: &&NodeState| {
             node.metadata.is_damaged
                 || (node.metadata.has_unreadable_end && node.metadata.end >= position.end.0)
-                || (node.has_lost_metadata() && !node.replicas.is_empty())
+                || (node.has_lost_metadata() && node.has_run_as_broker())
         };
         let brokers = nodes.iter().filter(|node| node.config.is_broker);
         let voters = head.iter().flat_map(|it| &it.voters).flat_map(|it| &it.voters);

@@ -438,6 +438,14 @@ fn a_broker_without_a_state_file_may_have_had_later_metadata() {
 }
 
 #[test]
+fn a_broker_without_partitions_may_have_lost_later_metadata() {
+    let mut nodes = nodes();
+    nodes[1].metadata = metadata(&cluster(&[4], &[4], 0), 2, 20);
+    nodes[2].broker_epoch = 7;
+    assert!(plan(None, &nodes, &[]).unwrap().may_be_outdated);
+}
+
+#[test]
 fn a_restore_keeps_the_retention_and_the_drains_of_the_brokers() {
     let of_broker = |broker: &str, key: &str, value: &str| {
         let resource_name = broker.into();

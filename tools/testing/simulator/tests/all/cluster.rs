@@ -127,6 +127,12 @@ fn a_repair_reaches_the_brokers_whose_snapshots_cover_their_damage() {
     pass_each(repair_changes::play, &[57]);
 }
 
+/// All topics are deleted, and only a stale state file has metadata.
+#[test]
+fn a_repair_doubts_a_password_although_no_broker_has_a_partition() {
+    pass_each(repair_changes::play, &[995_273_062]);
+}
+
 #[test]
 fn a_mirror_in_exact_mode_gives_the_same_offsets() {
     assert!(pass(|world| mirrored::play_with(world, true, true), 1..2).acknowledged > 0);
