@@ -125,6 +125,20 @@ fn a_record_that_was_read_stays_although_its_acknowledgement_is_excused() {
 }
 
 #[test]
+fn a_late_delivery_promises_nothing_for_an_expired_record() {
+    let mut ledger = ledger(Acks::All, [SENT; 2]);
+    let until_then = Excuse { times: second(0)..second(2), ..ANY_RECORD };
+    ledger.expired(Excuse { offsets: 0..1, ..until_then.clone() });
+    ledger.excuse(until_then, second(2));
+    for number in 0..2 {
+        let late = Receipt { at: second(5), ..receipt(number.into(), Acks::All) };
+        ledger.delivered(id(number), late, true);
+    }
+    assert_eq!(judge(&mut ledger, &[(1, 1)]), Ok(()));
+    breaks(judge(&mut ledger, &[]), "Kept: a record that was read is lost");
+}
+
+#[test]
 fn a_consumer_gets_only_what_was_sent_and_committed() {
     let record = |number, value: &[u8]| -> Record {
         let mut batch = BatchBuilder::new(Offset::ZERO);
@@ -444,6 +458,9 @@ histories! {
         "one-controller short-timeouts compacted transactions; +3000 lose-segment leader compacted 3000; +0 damage-header follower compacted 1",
     a_lost_segment_and_a_damaged_transaction_index_keep_records_aborted:
         "one-controller short-timeouts plain transactions; +0 lose-segment follower plain 1; +0 damage-txnindex leader plain 1",
+    a_follower_may_expire_records_that_its_paused_leader_keeps:
+        "one-controller plain acks-1; +10356 hang-metadata-log controller plain 22981; +54 pause leader plain 23675; \
+         +83 shorten-retention leader plain 4140",
     retention_goes_on_behind_a_lost_object:
         "one-node short-timeouts tiered acks-all; +1000 lose-object leader tiered 1",
 }

@@ -287,7 +287,9 @@ pub async fn expire(run: &Run, topic: &'static str, end: Offset) {
         // Each replica applies the retention by itself.
         let start = run.site().replicas(partition).map(|it| it.start.0).max().unwrap_or(0);
         let offsets = 0..first_young.map_or(start, |it| it.min(start));
-        run.excuse(Excuse::of(partition, "retention", offsets, Instant(0)..now()));
+        let excuse = Excuse::of(partition, "retention", offsets, Instant(0)..now());
+        run.ledger.borrow_mut().expired(excuse.clone());
+        run.excuse(excuse);
     }
 }
 

@@ -235,6 +235,8 @@ pub struct Ledger {
     refused: BTreeMap<(&'static str, &'static str), Ban>,
     /// With the time at which each was given.
     excuses: Vec<(Excuse, Instant)>,
+    /// The scopes of [`Self::expired`].
+    expired: Vec<Excuse>,
     used: BTreeSet<&'static str>,
     waiting_since: BTreeMap<(Service, Expected), Instant>,
 }
@@ -315,8 +317,11 @@ impl Ledger {
 
     /// A consumer has got a record. A transaction may still be aborted unless the consumer is `read_committed`.
     pub fn delivered(&mut self, id: RecordId, receipt: Receipt, is_committed: bool) {
-        let Record { sent, deliveries, .. } = &mut self.records[id.number as usize];
-        if sent.is_transactional && !is_committed {
+        let Record { sent, sent_at, deliveries, .. } = &mut self.records[id.number as usize];
+        let when_sent = Receipt { at: *sent_at, ..receipt };
+        let has_expired =
+            self.expired.iter().any(|it| it.covers(sent.partition, Subject::Records, when_sent));
+        if has_expired || (sent.is_transactional && !is_committed) {
             return;
         }
         match deliveries.iter_mut().filter(|it| it.offset == receipt.offset).nth(1) {
@@ -383,6 +388,12 @@ impl Ledger {
                 record.removal = Some(Ban { why: scope.name, since, excuse: None });
             }
         }
+    }
+
+    /// A replica has deleted the records at these offsets that were sent in these times. Another replica may keep them and
+    /// deliver them, which promises nothing.
+    pub fn expired(&mut self, scope: Excuse) {
+        self.expired.push(scope);
     }
 
     /// From now on, a user must read neither the topic nor a copy of it.
