@@ -18,6 +18,11 @@ impl RemoteLog {
         self.change(|it| it.opened(end));
     }
 
+    /// See [`Admission::truncated`].
+    pub fn truncated(&self) {
+        self.change(Admission::truncated);
+    }
+
     /// See [`Admission::elected_uncleanly`].
     pub fn elected_uncleanly(&self, end: Offset) {
         self.change(|it| it.elected_uncleanly(end));

@@ -240,6 +240,7 @@ impl Shell {
                 Effect::AskLeaderRange(epoch) => self.work.ask_range(self.id, epoch),
                 Effect::Append { leader_epoch } => copying = Some(leader_epoch),
                 Effect::Truncate(to) => {
+                    self.note_truncation();
                     disk_work = self.disk_work(async move |work, log| {
                         truncated::save(work, log, to).await;
                         log.truncate(to).await
@@ -252,6 +253,7 @@ impl Shell {
                 }
                 Effect::CopyAgain(why) => {
                     self.with_log(|log| log_copy_again(log, why));
+                    self.note_truncation();
                     disk_work = self.start_at(Offset::ZERO, Offset::ZERO);
                 }
             }
@@ -497,6 +499,13 @@ impl Shell {
     pub fn wake_remote(&self) {
         if let Some(remote) = self.remote.get() {
             remote.wake();
+        }
+    }
+
+    /// Tells this replica's work on tiered storage that the log gives up records which its leader lacks.
+    fn note_truncation(&self) {
+        if let Some(remote) = self.remote.get() {
+            remote.truncated();
         }
     }
 

@@ -86,6 +86,8 @@ pub struct Admission {
     unconfirmed_from: Option<Offset>,
     /// Whether the operator has given up records of the store: by an unclean election, or by turning tiered storage off.
     is_loss_accepted: bool,
+    /// Whether the log has given up records as a follower since it was opened.
+    is_truncated: bool,
     led_epoch: Option<LeaderEpoch>,
     access: Access,
 }
@@ -123,6 +125,12 @@ impl Admission {
     /// The log was just opened. It may be from a copy of the disk, or new in the place of a lost one.
     pub fn opened(&mut self, end: Offset) {
         self.stage = Stage::Unchecked { end, until: None };
+        self.is_truncated = false;
+    }
+
+    /// This follower gives up the records that its leader lacks. After an unclean election, the store may have them too.
+    pub const fn truncated(&mut self) {
+        self.is_truncated = true;
     }
 
     /// This process or an earlier one has taken records `from` this offset on, without a comparison.
@@ -197,7 +205,9 @@ impl Admission {
         let cannot_wait = end > Offset::ZERO && (is_down || (!retries && !self.is_loss_accepted));
         let admits = (is_late || cannot_wait) && self.access != Access::ShutOut;
         if admits {
-            self.take_unconfirmed((end <= doubted_end).then_some(end));
+            // If another leader has chosen where the log ends, that end is no sign of an old disk.
+            let has_followed = end > doubted_end || (self.is_truncated && end > Offset::ZERO);
+            self.take_unconfirmed((!has_followed).then_some(end));
         }
         admits
     }
@@ -427,6 +437,18 @@ mod tests {
         for (mut it, end) in [(unclean(), END), (leader(20, Waiting), Offset(20))] {
             assert!(it.admit(end, true, StoreHealth::Down(START), START));
             assert_eq!((it.stage, it.unconfirmed_from), (Stage::Unconfirmed, None));
+        }
+    }
+
+    #[test]
+    fn an_outage_leaves_no_doubt_in_a_truncated_log_unless_it_is_empty_or_was_opened_again() {
+        let truncated = || after(leader(10, Holding), Admission::truncated);
+        let opened_again = after(truncated(), |it| it.opened(Offset(7)));
+        for (mut it, end, from) in
+            [(truncated(), 7, None), (truncated(), 0, Some(0)), (opened_again, 7, Some(7))]
+        {
+            assert!(it.admit(Offset(end), true, StoreHealth::Down(START), START.after(WAIT_MAX)));
+            assert_eq!(it.unconfirmed_from, from.map(Offset));
         }
     }
 

@@ -43,6 +43,11 @@ fn a_follower_that_misses_a_disablement_keeps_its_remote_records() {
     pass_each(races::tiered::cases::follower_misses_a_disablement, &[1]);
 }
 
+#[test]
+fn a_leader_that_has_truncated_uploaded_records_goes_on_after_an_outage_of_the_store() {
+    pass_each(races::tiered::cases::former_leader_returns_during_an_outage, &[1]);
+}
+
 /// The lowest broker starts while the store does not list the marker yet.
 #[test]
 fn a_deleted_tiered_topic_is_swept_soon_after_a_late_listing() {

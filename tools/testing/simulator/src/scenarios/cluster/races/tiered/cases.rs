@@ -10,9 +10,11 @@ use flowstone_runtime::sleep;
 use flowstone_types::{NodeId, Offset};
 
 use super::clients::Clients;
+use super::store::Health;
 use super::twin::Retention;
 use super::{Run, reach};
 use crate::client::create_on_request;
+use crate::scenarios::cluster::races::admin::Election;
 use crate::scenarios::cluster::races::faults::{End, Faults, Traffic, Way};
 use crate::scenarios::cluster::races::{RISKY, SAFE, admin};
 use crate::seeds::Stats;
@@ -63,6 +65,43 @@ pub fn follower_misses_a_disablement(world: &World) -> Stats {
     })
 }
 
+/// An unclean election loses uploaded records while the store is down. The former leader starts, truncates, and leads again.
+pub fn former_leader_returns_during_an_outage(world: &World) -> Stats {
+    play(world, async |run, mut clients, [first, second, _]| {
+        let cluster = &run.cluster;
+        let mut faults = Faults::new(Rc::clone(&run.cluster));
+        cluster.witness().allow_loss(SAFE);
+        reach("no write succeeds", async || clients.write_one(SAFE, false).await).await;
+        let kept = run.state_of(second, |it| it.high_watermark == it.end).await.end;
+        faults.end(second, End::Kill);
+        reach("no later segment is uploaded", async || {
+            clients.write_one(SAFE, false).await?;
+            let segments = run.store.segments();
+            let is_ahead = segments.iter().any(|it| it.1.end > kept.plus(10));
+            is_ahead.then_some(()).ok_or_else(|| format!("{segments:?}"))
+        })
+        .await;
+        run.store.set(Health::Refusing);
+        faults.end(first, End::Kill);
+        faults.start(second).await;
+        run.elect(second, Election::Unclean).await;
+        faults.start(first).await;
+        run.elect(first, Election::Preferred).await;
+        reach("no write succeeds", async || clients.write_one(SAFE, false).await).await;
+
+        // The leader uploads again only after it has compared its log with the store.
+        run.store.set(Health::Good);
+        let epoch = run.state_of(first, |it| it.leads_in.is_some()).await.leads_in;
+        reach("the uploads stop", async || {
+            clients.write_one(SAFE, false).await?;
+            let state = run.state_of(first, |_| true).await;
+            let is_uploaded = |at| run.store.has_had(state.id, at, epoch.expect("it leads"));
+            is_uploaded(kept).then_some(()).ok_or_else(|| format!("{state:?}"))
+        })
+        .await;
+    })
+}
+
 /// `story` gets the leader, the follower and another broker.
 fn play(world: &World, story: impl AsyncFnOnce(&Run, Clients, [NodeId; 3]) + 'static) -> Stats {
     let run = Run::new(world, world.machine("store"), Retention::None, "", || 1);
@@ -91,6 +130,16 @@ impl Run {
         let why = || format!("node {node} of {:?}", self.replicas(SAFE));
         reach("a replica stays behind", async || find().map(drop).ok_or_else(why)).await;
         find().expect("it was just found").1
+    }
+
+    /// Asks for elections until `node` leads.
+    async fn elect(&self, node: NodeId, election: Election) {
+        reach("no leader is elected", async || {
+            admin::elect(&self.cluster, SAFE, election).await;
+            let leader = self.cluster.partition(SAFE).map(|it| it.1.leader);
+            (leader == Some(node)).then_some(()).ok_or_else(|| format!("{leader:?}"))
+        })
+        .await;
     }
 
     async fn set_tiered(&self, is_tiered: bool) {
