@@ -324,14 +324,25 @@ fn the_history_of_each_seed_is_valid_and_can_be_read_back() {
     }
 }
 
+fn pass(history: &str, seed: u64) {
+    if let Err(failure) = replay(&history.parse().unwrap(), seed, 0) {
+        panic!("{}{}", failure.trace, failure.message);
+    }
+}
+
+#[test]
+fn the_journals_of_one_small_disk_do_not_fill_the_other() {
+    let history = "one-controller short-timeouts snapshots two-disks tiered written acks-0 guests small-disks; \
+                   +5031 unmount-disk voter tiered 14984";
+    pass(history, 995_272_460);
+}
+
 /// Most of these histories have once broken a rule.
 macro_rules! histories {
     ($($name:ident: $text:literal,)+) => { $(
         #[test]
         fn $name() {
-            if let Err(failure) = replay(&$text.parse().unwrap(), 1, 0) {
-                panic!("{}{}", failure.trace, failure.message);
-            }
+            pass($text, 1);
         }
     )+ };
 }

@@ -18,6 +18,8 @@ use crate::client::{CLIENT_ID, fetch_request, one_record, produce_error, produce
 /// The free space of a small disk, and the part of it that records take.
 const FREE_BYTES: u64 = 20 << 20;
 const FILLED_BYTES: u64 = FREE_BYTES / 8 * 7;
+/// The two disks of a simulated machine share its capacity. A full disk cannot take back the journals of the other one.
+const OTHER_JOURNALS_BYTES: u64 = 2 << 20;
 /// Almost `max.message.bytes`.
 const LARGE_BYTES: usize = 950_000;
 /// A large batch takes 48 s on such a link. librdkafka waits for 60 s.
@@ -35,7 +37,8 @@ pub async fn fill_small_disks(run: &Run) {
     let count = 4 + random_u64() % 8;
     create_unjudged(run, topic, count as i32, usize::MAX).await;
     let used = site.members.iter().map(|it| run.control.disk_used(it.machine)).max();
-    site.capacity.set(used.map(|it| it + FREE_BYTES));
+    let of_other_disk = if run.has("two-disks") { OTHER_JOURNALS_BYTES } else { 0 };
+    site.capacity.set(used.map(|it| it + of_other_disk + FREE_BYTES));
     site.members.iter().for_each(|it| run.control.set_capacity(it.machine, site.capacity.get()));
     let batch = one_record(&vec![7; 150_000 + random_u64() as usize % 300_000]);
     for number in 0..FILLED_BYTES / batch.len() as u64 {
