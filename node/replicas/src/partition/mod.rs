@@ -391,6 +391,12 @@ impl Partition {
         if !matches!(answer, Ok(ConsumerAnswer::Next(_))) && read.offset > self.log.log_end() {
             self.admit(true)?;
         }
+        // A replica that continues behind tiered storage raises its high watermark before its log
+        // is emptied. The records that the log still has may never have been committed.
+        if answer.is_ok() && self.is_truncating() && self.high_watermark() > self.log.log_end() {
+            let why = "The replica is emptying its log to continue behind tiered storage.";
+            return Err(Refusal::new(ErrorCode::NotLeaderOrFollower, why));
+        }
         answer
     }
 

@@ -48,6 +48,12 @@ fn a_leader_that_has_truncated_uploaded_records_goes_on_after_an_outage_of_the_s
     pass_each(races::tiered::cases::former_leader_returns_during_an_outage, &[1]);
 }
 
+/// A fetch waits at the high watermark, and the leader continues behind the store's end.
+#[test]
+fn a_log_that_is_being_emptied_serves_no_uncommitted_record() {
+    pass_each(races::tiered::play, &[995_272_461]);
+}
+
 /// The lowest broker starts while the store does not list the marker yet.
 #[test]
 fn a_deleted_tiered_topic_is_swept_soon_after_a_late_listing() {
