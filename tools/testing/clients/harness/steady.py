@@ -19,7 +19,13 @@ PAUSE_SECONDS = 0.1
 # A fault lasts until all clients have gone on after the first of these times, and at most for the second.
 FAULT_SECONDS_MIN, FAULT_SECONDS_MAX = 6, 50
 SHORT_TIMEOUTS = {
-    "java": {"request.timeout.ms": "2000", "socket.connection.setup.timeout.ms": "1000", "socket.connection.setup.timeout.max.ms": "1000"},
+    "java": {
+        "request.timeout.ms": "2000",
+        "socket.connection.setup.timeout.ms": "1000",
+        "socket.connection.setup.timeout.max.ms": "1000",
+        "reconnect.backoff.ms": "2000",
+        "reconnect.backoff.max.ms": "2000",
+    },
     "librdkafka": {"socket.timeout.ms": "2000", "socket.connection.setup.timeout.ms": "1000", "topic.metadata.refresh.interval.ms": "2000"},
 }
 
