@@ -7,10 +7,13 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 
 use flowstone_log::Activity;
+use flowstone_log::writer::Cursor;
 use flowstone_runtime::{PAGE_BYTES, spawn};
+use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError};
-use crate::log::{Health, Inner, State, Writer};
+use crate::home::{flush_names, make_durable};
+use crate::log::{Inner, State};
 use crate::space::Recall;
 
 const PAGE: u64 = PAGE_BYTES as u64;
@@ -26,64 +29,56 @@ const APART_FREE_BYTES_MIN: u64 = 256 << 10;
 const FIRST_SHARE: u64 = 8;
 /// The next step is taken when one in this many bytes of the last step is left.
 const LEFT_SHARE: u64 = 4;
-/// [`Writer::allocated`] on a file system without fallocate: writes extend the file, page by page, zeros included.
+/// [`Cursor::allocated`] on a file system without fallocate: writes extend the file, page by page, zeros included.
 const UNLIMITED: u64 = u64::MAX;
 
 impl State {
-    /// Whether the segment has a file with space for `bytes` more.
-    pub fn has_space_for(&self, bytes: u64) -> bool {
-        self.writer.created && self.writer.built + bytes <= self.writer.allocated
-    }
-
     /// The bytes that the segment has ahead of its batches.
     fn ahead(&self) -> u64 {
-        let Writer { built, allocated, .. } = self.writer;
+        let Cursor { built, allocated, .. } = self.writer.cursor();
         if allocated == UNLIMITED { 0 } else { allocated - built }
     }
 
     /// The bytes that the segment wants ahead: as many as this writer has put into it, and the page that they end in.
     fn wanted_ahead(&self) -> u64 {
-        let Writer { base, began_at, built, .. } = self.writer;
-        let before = self.core.sealed_before(base).filter(|_| began_at == 0);
+        let Cursor { segment, opened_at, built, .. } = self.writer.cursor();
+        let before = self.core.sealed_before(segment).filter(|_| opened_at == 0);
         let first = before.map_or(0, |segment| segment.bytes / FIRST_SHARE);
-        ((built - began_at).max(first) + PAGE).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX)
+        ((built - opened_at).max(first) + PAGE).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX)
     }
 }
 
 impl Inner {
     /// Takes disk for `bytes` more of the segment, and for some beyond. Makes its file where there is none.
     pub async fn take_disk(&self, bytes: u64) -> Result<(), StorageError> {
-        if self.state.borrow().has_space_for(bytes) {
+        if self.state.borrow().writer.cursor().has_space_for(bytes) {
             return Ok(());
         }
         let _allocating = self.tasks.begin(Activity::Allocate).await;
-        if self.state.borrow().has_space_for(bytes) {
+        if self.state.borrow().writer.cursor().has_space_for(bytes) {
             return Ok(());
         }
         self.hold(0); // These bytes take what is ahead.
         let dir = self.log_dir();
-        let Writer { base, built, created, .. } = self.state.borrow().writer;
-        if !created {
-            let create = async || {
-                self.shard.file(self, base, true).await?;
-                self.keep_segment_name().await
-            };
-            if self.is_apart() {
-                dir.with_most_of_reserve(create).await?;
+        let Cursor { segment, built, has_file, .. } = self.state.borrow().writer.cursor();
+        if !has_file {
+            let create = async || self.create_segment(segment).await;
+            let is_name_durable = if self.is_apart() {
+                dir.with_most_of_reserve(create).await?
             } else {
-                dir.with_space(create).await?;
-            }
-            self.state.borrow_mut().writer.created = true;
+                dir.with_space(create).await?
+            };
+            self.state.borrow_mut().writer.file_created(is_name_durable);
         }
         // A truncation writes the batches that stay. A commit that runs before it may write batches that are about to be dropped.
         let is_commit = self.tasks.has(Activity::Commit);
         let frees_space = |state: &State| {
-            state.truncations.is_cutting() && !is_commit || state.has_early_batches()
+            state.truncations.is_cutting() && !is_commit || state.writer.has_early_batches()
         };
         let may_borrow = frees_space(&self.state.borrow());
         let end = (built + bytes).next_multiple_of(PAGE);
         self.step_beyond(end).await?;
-        if self.state.borrow().has_space_for(bytes) {
+        if self.state.borrow().writer.cursor().has_space_for(bytes) {
             return Ok(());
         }
         self.hold(0);
@@ -93,8 +88,30 @@ impl Inner {
         if may_borrow {
             return dir.with_space(async || self.allocate(end).await).await;
         }
-        dir.with_space(async || dir.beside_reserve(&self.log_path(base), self.allocate(end)).await)
-            .await
+        dir.with_space(async || {
+            dir.beside_reserve(&self.log_path(segment), self.allocate(end)).await
+        })
+        .await
+    }
+
+    /// Creates the file of a segment. Returns whether its name is durable. A log in the page cache
+    /// may leave that to its next flush.
+    async fn create_segment(&self, base: Offset) -> Result<bool, StorageError> {
+        self.shard.file(self, base, true).await?;
+        if self.state.borrow().writer.defers_flushes() {
+            return Ok(false);
+        }
+        self.keep_names().await.map(|()| true)
+    }
+
+    /// Makes the directory entries of the log's files durable.
+    pub async fn keep_names(&self) -> Result<(), StorageError> {
+        if self.state.borrow().is_home_durable {
+            return flush_names(&self.path()).await;
+        }
+        make_durable(self.log_dir(), &self.path(), self.partition.topic).await?;
+        self.state.borrow_mut().is_home_durable = true;
+        Ok(())
     }
 
     /// Begins the next step if the space ends soon. The log has just committed `bytes`.
@@ -104,10 +121,10 @@ impl Inner {
         } else {
             state.claim.held() / LEFT_SHARE
         };
-        if state.has_space_for(bytes.max(left))
+        if state.writer.cursor().has_space_for(bytes.max(left))
             || self.is_apart() && self.log_dir().space().free() < APART_FREE_BYTES_MIN
-            || !state.writer.created
-            || state.writer.allocated >= u64::from(state.core.config().segment_bytes)
+            || !state.writer.cursor().has_file
+            || state.writer.cursor().allocated >= u64::from(state.core.config().segment_bytes)
         {
             return;
         }
@@ -115,10 +132,10 @@ impl Inner {
         let log = self.clone();
         spawn(async move {
             let _permit = log.committer().allocating.acquire().await;
-            let is_wanted = matches!(log.state.borrow().health, Health::Online)
+            let is_wanted = log.state.borrow().writer.is_online()
                 && !log.shard.closed.get()
                 && log.dir_failure().is_none();
-            let allocated = log.state.borrow().writer.allocated;
+            let allocated = log.state.borrow().writer.cursor().allocated;
             if is_wanted
                 && let Err(error) = log.step_beyond(allocated).await
                 && !error.may_pass()
@@ -137,11 +154,11 @@ impl Inner {
         let Some(_allocating) = self.tasks.try_begin(Activity::Allocate) else { return };
         let space = self.log_dir().space();
         let kept = space.kept_after(recall, self.state.borrow().claim);
-        let Writer { built, allocated, .. } = self.state.borrow().writer;
+        let Cursor { built, allocated, .. } = self.state.borrow().writer.cursor();
         let end = whole_pages(built + kept).max(built.next_multiple_of(PAGE));
-        let is_open = self.state.borrow().goes_on() && !self.shard.closed.get();
+        let is_open = self.state.borrow().writer.is_open() && !self.shard.closed.get();
         if is_open && end < allocated && allocated != UNLIMITED {
-            self.state.borrow_mut().writer.allocated = end; // Before the first wait: commits go on.
+            self.state.borrow_mut().writer.set_allocated(end); // Before the first wait: commits go on.
             match self.cut_to_allocated().await {
                 Ok(()) => space.returned(),
                 Err(error) if error.may_pass() => {}
@@ -163,7 +180,7 @@ impl Inner {
             return self.take_all_ahead().await;
         }
         let dir = self.log_dir();
-        let built = self.state.borrow().writer.built;
+        let built = self.state.borrow().writer.cursor().built;
         let granted = {
             let mut state = self.state.borrow_mut();
             let wanted = state.wanted_ahead();
@@ -175,10 +192,10 @@ impl Inner {
 
     /// Allocates [`AHEAD_APART_BYTES`], or all that the disk has. A restart frees that space, and producers must not get a part of it.
     async fn take_all_ahead(&self) -> Result<(), StorageError> {
-        let wanted = self.state.borrow().writer.built + AHEAD_APART_BYTES;
+        let wanted = self.state.borrow().writer.cursor().built + AHEAD_APART_BYTES;
         let mut step = AHEAD_APART_BYTES;
         while step >= PAGE {
-            let allocated = self.state.borrow().writer.allocated;
+            let allocated = self.state.borrow().writer.cursor().allocated;
             self.try_to_allocate(allocated, wanted.min(allocated.saturating_add(step))).await?;
             step /= 2;
         }
@@ -215,14 +232,14 @@ impl Inner {
     }
 
     async fn cut_to_allocated(&self) -> Result<(), StorageError> {
-        let Writer { base, allocated, .. } = self.state.borrow().writer;
+        let Cursor { segment: base, allocated, .. } = self.state.borrow().writer.cursor();
         let file = self.shard.file(self, base, false).await?;
         let cut = file.set_len(allocated.next_multiple_of(PAGE)).await;
         cut.map_err(StorageError::io(Action::Cut, &self.log_path(base)))
     }
 
     async fn allocate(&self, to: u64) -> Result<(), StorageError> {
-        let Writer { base, allocated: from, .. } = self.state.borrow().writer;
+        let Cursor { segment: base, allocated: from, .. } = self.state.borrow().writer.cursor();
         if to <= from {
             return Ok(());
         }
@@ -236,8 +253,12 @@ impl Inner {
         };
         self.log_dir().space().taken(to - from);
         let writer = &mut self.state.borrow_mut().writer;
-        assert_eq!((writer.base, writer.allocated), (base, from), "the writer waits for its space");
-        writer.allocated = allocated;
+        assert_eq!(
+            (writer.cursor().segment, writer.cursor().allocated),
+            (base, from),
+            "the writer waits for its space"
+        );
+        writer.set_allocated(allocated);
         Ok(())
     }
 }

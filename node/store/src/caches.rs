@@ -74,7 +74,7 @@ impl Shard {
         create: bool,
     ) -> Result<File, StorageError> {
         let key = (log.id, base);
-        let direct = self.config.direct_io && !log.state.borrow().page_cache.is_used;
+        let direct = self.config.direct_io && !log.state.borrow().writer.is_cached();
         if let Some(file) = self.files.borrow_mut().get(key).filter(|it| it.is_direct() == direct) {
             return Ok(file.clone());
         }

@@ -103,9 +103,7 @@ impl Inner {
     /// Its offsets have just been noted. They stay as they are until the next write, if all is flushed.
     fn rest_if_flushed(&self) {
         let state = self.state.borrow();
-        let is_flushed = state.ends.flushed() >= state.core.end()
-            && state.ends.durable() >= state.core.end()
-            && state.unflushed.since.is_none();
+        let is_flushed = state.writer.is_all_flushed();
         if is_flushed && !state.group.is_queued && self.tasks.may_begin(Activity::Commit) {
             self.is_changed.set(false);
             self.shard.changed.0.borrow_mut().remove(&self.id);

@@ -9,7 +9,7 @@ use flowstone_types::millis;
 use crate::disk::AT_ONCE;
 use crate::error::StorageError;
 use crate::gather::gather_bounded;
-use crate::log::{Health, Inner, Log, State};
+use crate::log::{Inner, Log, LogState, State};
 use crate::store::Store;
 use crate::tail::Tail;
 use crate::undelete;
@@ -107,8 +107,7 @@ impl Inner {
         {
             let mut state = self.state.borrow_mut();
             let waiting = std::mem::take(&mut state.room_waiting);
-            state.health = Health::Closed;
-            state.pending.clear();
+            state.writer.close();
             self.room(&state).give(waiting);
         }
         self.tasks.notify(); // Whoever waits for its next write gives up.
@@ -116,7 +115,7 @@ impl Inner {
         let _suspended = self.tasks.begin(Activity::Suspend).await;
         let _exclusive = self.tasks.begin(Activity::Exclusive).await;
         self.release_space();
-        let unwritten = self.state.borrow_mut().give_up_built();
+        let unwritten = self.state.borrow_mut().writer.drop_unwritten();
         self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(unwritten));
         self.disk().write_back.forget(self);
         self.shard.forget_log(self.id);
@@ -130,28 +129,27 @@ impl Inner {
 
     /// Writes and flushes what waits, stores all that a clean shutdown stores, and closes.
     async fn close_cleanly(self: Rc<Self>) -> Result<(), StorageError> {
-        let is_taken =
-            |state: &State| state.pending.is_empty() || !matches!(state.health, Health::Online);
+        let is_taken = |state: &State| !state.writer.has_queued() || !state.writer.is_online();
         let is_idle =
             || self.tasks.may_begin(Activity::Commit) && !self.tasks.has(Activity::Allocate);
         self.until(|state| is_taken(state) && is_idle()).await;
-        let result = match self.state.borrow().health {
-            Health::Online => Ok(()),
-            Health::Full => Err(StorageError::DiskFull(self.path().to_path_buf())),
-            Health::Failed(ref error) => Err(error.clone()),
-            Health::Closed => return Ok(()),
+        let result = match self.state.borrow().writer.status() {
+            LogState::Online => Ok(()),
+            LogState::Full => Err(StorageError::DiskFull(self.path().to_path_buf())),
+            LogState::Failed(error) => Err(error.clone()),
+            LogState::Closed => return Ok(()),
         };
         let store = async {
             result?;
             self.write().await?;
             self.flush_ended().await?;
             self.store_sealed_at_last().await?;
-            self.dir_failure().map_or(Ok(()), Err)?;
+            self.check_flush()?;
             self.store_active().await
         };
         let result = store.await;
         // What has failed before was dealt with then. At the end of a move, it may have been another directory.
-        let has_failed = matches!(self.state.borrow().health, Health::Failed(_));
+        let has_failed = matches!(self.state.borrow().writer.status(), LogState::Failed(_));
         if let Err(error) = &result
             && !has_failed
         {
@@ -164,7 +162,7 @@ impl Inner {
 
     /// Stores the active segment as if it were sealed.
     async fn store_active(self: &Rc<Self>) -> Result<(), StorageError> {
-        let (sealed, end, unflushed) = {
+        let sealed = {
             let mut state = self.state.borrow_mut();
             if !state.touched {
                 return Ok(()); // As it was opened: stored by the last shutdown, or never written.
@@ -175,20 +173,14 @@ impl Inner {
             let (segment, index, times) = active.seal(wall_clock());
             let snapshot = state.core.producers.snapshot();
             let epochs = state.core.epochs.take_dirty();
-            (
-                Sealed { segment, index, times, aborted, next: end, snapshot, epochs },
-                end,
-                state.ends.flushed() < end,
-            )
+            Sealed { segment, index, times, aborted, next: end, snapshot, epochs }
         };
+        if self.state.borrow().writer.ends().is_flush_needed() {
+            self.flush().await?;
+        }
         if sealed.segment.bytes > 0 {
-            if unflushed {
-                self.flush().await?;
-            }
             self.store_segment(&sealed).await?;
         }
-        let mut state = self.state.borrow_mut();
-        state.ends.set_flushed(end); // The recovery point: all is stored.
         Ok(())
     }
 }

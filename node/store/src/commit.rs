@@ -10,8 +10,8 @@
 //! A log whose file is not ready joins a later group (`preparation.rs`, `early.rs`).
 //! Logs with a weaker durability have a lane of their own (`cached.rs`), so they never wait for a flush of another log.
 //!
-//! Invariants: a batch is reported durable only when it and all earlier batches of its log meet the log's durability mode. A
-//! failed write or flush takes its log directory offline.
+//! Each log's [`flowstone_log::writer::Writer`] decides when its batches are durable. Invariant: a failed write or flush takes
+//! its log directory offline.
 
 mod cached;
 mod early;
@@ -26,6 +26,7 @@ use flowstone_log::Activity;
 use flowstone_log::groups::Groups;
 use flowstone_log::overlap::GROUPS_MAX;
 use flowstone_log::routing::{DiskTotals, Route, Routing};
+use flowstone_log::writer::WRITE_BYTES_MAX;
 use flowstone_runtime::local::{Notify, Permit, Semaphore};
 use flowstone_runtime::{PAGE_BYTES, deadline, now, spawn, turn_began};
 use flowstone_types::Instant;
@@ -34,10 +35,9 @@ use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::drive::Drive;
 use crate::journal::{Journal, Piece};
-use crate::log::{Inner, Pending, State};
+use crate::log::{Inner, State};
 use crate::progress::Meter;
 use crate::tail::Run;
-use crate::write::WRITE_BYTES_MAX;
 use group::Member;
 use preparation::Preparations;
 
@@ -246,21 +246,21 @@ impl Committer {
     /// groups that it is in. The log is queued again afterwards.
     fn route(&self, log: &Inner, state: &State) -> Option<Route> {
         let is_free = log.tasks.may_begin(Activity::Commit);
-        if state.page_cache.is_used {
+        if state.writer.is_cached() {
             return is_free.then_some(Route::PageCache);
         }
         let may_join = || {
-            !state.pending.is_empty() && state.uses_journal() && !log.tasks.has(Activity::Suspend)
+            state.writer.has_queued() && state.uses_journal() && !log.tasks.has(Activity::Suspend)
         };
         if !is_free && !may_join() {
             return None;
         }
-        if state.awaits_segment() && self.journal.is_enabled() && log.may_journal_early(state) {
+        if self.journal.is_enabled() && log.early_run(state).is_some() {
             return Some(Route::Journal);
         }
-        let first = state.pending.front().and_then(Pending::batch);
+        let first = state.writer.next_batch();
         let route = if first.is_some_and(|batch| batch.bytes.len() <= WRITE_BYTES_MAX) {
-            self.route_of(state, state.room_waiting as u64, state.unwritten_bytes())
+            self.route_of(state, state.room_waiting as u64, state.writer.unwritten_bytes())
         } else {
             Route::Segments
         };
@@ -272,7 +272,7 @@ impl Committer {
     fn route_of(&self, state: &State, bytes: u64, unwritten_bytes: u64) -> Route {
         if self.journal.is_enabled() && state.uses_journal() {
             self.routing.borrow().route(bytes, unwritten_bytes)
-        } else if state.page_cache.is_used {
+        } else if state.writer.is_cached() {
             Route::PageCache
         } else {
             Route::Segments

@@ -5,13 +5,13 @@
 
 use bytes::Bytes;
 use flowstone_batch::{BatchError, BatchHeader, crc_ok};
+use flowstone_log::writer::QueuedBatch;
 use flowstone_log::{NotCopied, Segments};
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 use thiserror::Error;
 
 use crate::error::AppendError;
-use crate::log::{Log, Pending, State};
-use crate::tail::Waiting;
+use crate::log::{Log, State};
 
 /// Where a log ends after [`Log::append_as_follower`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,7 +87,7 @@ impl State {
         batches: &mut Bytes,
         leader_epoch: LeaderEpoch,
         now: Timestamp,
-    ) -> Result<Option<Waiting>, CopyError> {
+    ) -> Result<Option<QueuedBatch>, CopyError> {
         let header = match BatchHeader::parse(batches) {
             Err(BatchError::Truncated { .. }) => return Ok(None),
             parsed => parsed?,
@@ -108,15 +108,17 @@ impl State {
         header: &BatchHeader,
         bytes: Bytes,
         now: Timestamp,
-    ) -> Result<Waiting, NotCopied> {
-        let begins = self.core.end();
+    ) -> Result<QueuedBatch, NotCopied> {
+        let previous_end = self.core.end();
         let base = header.base_offset;
         let last = header.last_offset();
         match self.core.copy(header, &bytes, now)? {
             Segments::Same => {}
             Segments::Ended(sealed) => self.seal(sealed),
-            Segments::Moved(base) => self.pending.push_back(Pending::Move(base)),
+            Segments::Moved(base) => self.writer.replace_empty_segment(base),
         }
-        Ok(Waiting { bytes, begins, base, last, epoch: header.leader_epoch })
+        let epoch = header.leader_epoch;
+        let is_control = header.attributes.is_control();
+        Ok(QueuedBatch { bytes, previous_end, base, last, epoch, is_control })
     }
 }

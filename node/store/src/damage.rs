@@ -146,17 +146,19 @@ impl State {
     }
 
     fn stores(&self, offset: Offset) -> bool {
-        self.goes_on() && (self.core.local_start()..self.ends.written()).contains(&offset)
+        self.writer.is_open()
+            && (self.core.local_start()..self.writer.ends().written()).contains(&offset)
     }
 
     /// Whether the segment at `base` is sealed, and has its index files.
     pub fn is_stored(&self, base: Offset) -> bool {
-        base < self.writer.base && !self.sealing.contains_key(&base)
+        base < self.writer.cursor().segment && !self.sealing.contains_key(&base)
     }
 
     /// Whether a segment is sealed, stored and committed. Other replicas serve only committed records.
     pub fn may_repair(&self, span: &Span) -> bool {
-        let is_stored = span.end <= self.writer.base && self.is_stored(span.segment.base);
+        let is_stored =
+            span.end <= self.writer.cursor().segment && self.is_stored(span.segment.base);
         is_stored && span.end <= self.committed() && self.core.has_spans(&[*span])
     }
 
@@ -326,7 +328,7 @@ impl Inner {
             let segment = state.core.locate(offset);
             let first = state.core.with_aborted(offset).next();
             let has_aborted = first.is_some_and(|it| it.base == segment.base);
-            (state.ends.written(), segment, has_aborted && state.is_stored(segment.base))
+            (state.writer.ends().written(), segment, has_aborted && state.is_stored(segment.base))
         };
         let wanted = Wanted { from: offset, below, bytes_max: 1, at_least_one: true };
         let path = self.path();

@@ -125,7 +125,7 @@ impl Download {
     fn fits(&self, log: &Inner) -> bool {
         let state = log.state.borrow();
         let core = &state.core;
-        state.goes_on()
+        state.writer.is_open()
             && log.path() == self.path
             && (self.offsets.contains(&core.start())
                 && core.locate(Offset::ZERO).base == self.offsets.end)
@@ -144,7 +144,7 @@ impl Download {
         end: Option<u64>,
     ) -> Result<(), StorageError> {
         let _storing = log.tasks.begin(Activity::Tombstones).await;
-        log.state.borrow().must_go_on()?;
+        log.state.borrow().must_be_open()?;
         let path = self.temporary(base, kind);
         let write = async {
             let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };

@@ -10,15 +10,20 @@
 
 use std::rc::Rc;
 
-use flowstone_log::Activity;
+use flowstone_log::space::Claim;
+use flowstone_log::writer::Writer;
+use flowstone_log::{Activity, Log as Core};
 use flowstone_runtime::{deadline, now};
 use flowstone_types::{Instant, Offset, PartitionId};
 
+use crate::cleaning::Cleaning;
+use crate::damage::DamagedSegments;
+use crate::error::StorageError;
 use crate::gather::gather;
-use crate::log::{Health, Inner, Log, Pending, Portable, State, Watcher};
+use crate::log::{Inner, Log, State, Watcher};
 use crate::opening::Identity;
 use crate::store::Store;
-use crate::tail::{Tail, Waiting};
+use crate::tail::Tail;
 use crate::tasks::Guard;
 use crate::traffic::LogTraffic;
 
@@ -41,11 +46,83 @@ pub(crate) enum Departure {
 /// A log between two shards.
 pub struct DetachedLog {
     identity: Identity,
-    portable: Portable,
-    waiting: Vec<Waiting>,
-    tail: Tail,
+    state: MovingState,
     stored_high_watermark: Offset,
     traffic: LogTraffic,
+}
+
+/// The fields of a log's [`State`] that move to another shard.
+struct MovingState {
+    core: Core,
+    writer: Writer<StorageError>,
+    tail: Tail,
+    claim: Claim,
+    high_watermark: Option<Offset>,
+    is_home_durable: bool,
+    touched: bool,
+    cleaning: Cleaning,
+    damaged: DamagedSegments,
+    store_asked_below: Offset,
+    unretired: Vec<Offset>,
+}
+
+impl MovingState {
+    fn of(state: State) -> Self {
+        // Without `..`, so that a new field does not compile until it moves, or is at rest here.
+        let State {
+            core,
+            writer,
+            tail,
+            claim,
+            high_watermark,
+            is_home_durable,
+            touched,
+            cleaning,
+            damaged,
+            store_asked_below,
+            unretired,
+            index_bytes: _,
+            room_waiting: _,
+            room_in_flight: _,
+            has_background_task: _,
+            sealing: _,
+            truncations: _,
+            moving: _,
+            departure: _,
+            group: _,
+            write_back: _,
+        } = state;
+        Self {
+            core,
+            writer,
+            tail,
+            claim,
+            high_watermark,
+            is_home_durable,
+            touched,
+            cleaning,
+            damaged,
+            store_asked_below,
+            unretired,
+        }
+    }
+
+    /// The log's state on this shard.
+    fn into_state(self) -> State {
+        State {
+            room_waiting: self.writer.queued_batches().map(|batch| batch.bytes.len()).sum(),
+            tail: self.tail.copy_newest(TAIL_BYTES_MAX),
+            claim: self.claim,
+            high_watermark: self.high_watermark,
+            is_home_durable: self.is_home_durable,
+            touched: self.touched,
+            cleaning: self.cleaning,
+            damaged: self.damaged,
+            store_asked_below: self.store_asked_below,
+            unretired: self.unretired,
+            ..State::new(self.core, self.writer)
+        }
+    }
 }
 
 impl Store {
@@ -73,14 +150,9 @@ impl Store {
 
     /// Takes over a log of another shard. It does nothing until [`Log::stay`].
     pub fn attach(&self, log: DetachedLog, watcher: Rc<dyn Watcher>) -> Log {
-        let DetachedLog { identity, portable, waiting, tail, stored_high_watermark, traffic } = log;
-        let room_waiting = waiting.iter().map(|batch| batch.bytes.len()).sum();
-        let state = State {
-            pending: waiting.into_iter().map(Pending::Batch).collect(),
-            tail: tail.copy_newest(TAIL_BYTES_MAX),
-            room_waiting,
-            ..State::of(portable)
-        };
+        let DetachedLog { identity, state, stored_high_watermark, traffic } = log;
+        let state = state.into_state();
+        let room_waiting = state.room_waiting;
         let memory = state.tail.memory();
         let log = self.new_log(identity, state, stored_high_watermark, watcher, false);
         self.0.logs.borrow_mut().insert(log.0.id, log.clone());
@@ -107,9 +179,9 @@ impl Log {
         matches!(state.departure, Departure::Paused { .. })
             && Rc::strong_count(&self.0) == 2
             && is_healthy(&self.0)
-            && state.unwritten_bytes() == 0
+            && state.writer.unwritten_bytes() == 0
             && state.sealing.is_empty()
-            && state.pending.iter().all(|it| matches!(it, Pending::Batch(_)))
+            && state.writer.has_only_batches()
     }
 
     /// Takes the log out of its store. [`Log::may_detach`] must allow it.
@@ -124,41 +196,18 @@ impl Log {
         shard.logs.borrow_mut().remove(&self.0.id);
         shard.forget_log(self.0.id);
         let log = Rc::into_inner(self.0).expect("nothing else refers to it");
-        let state = log.state.borrow();
-        log.room(&state).give(state.room_waiting + state.room_in_flight);
-        drop(state);
+        log.release_room(&mut log.state.borrow_mut());
         let identity = Identity {
             dir: log.dir(),
             path: log.path().to_path_buf(),
             topic: log.topic,
             id: log.partition,
         };
-        // Without `..`, so that a new field does not compile until it moves, or is at rest here.
-        let State {
-            portable,
-            pending,
-            tail,
-            index_bytes,
-            room_waiting: _,
-            room_in_flight: _,
-            health: _,
-            sealing: _,
-            truncations: _,
-            moving: _,
-            departure: _,
-            group: _,
-            write_back: _,
-        } = log.state.into_inner();
-        shard.active_indexes.set(shard.active_indexes.get() - index_bytes);
-        let batch = |pending| match pending {
-            Pending::Batch(batch) => batch,
-            Pending::Seal(_) | Pending::Move(_) => unreachable!("only batches wait"),
-        };
+        let state = log.state.into_inner();
+        shard.active_indexes.set(shard.active_indexes.get() - state.index_bytes);
         DetachedLog {
             identity,
-            portable,
-            waiting: pending.into_iter().map(batch).collect(),
-            tail,
+            state: MovingState::of(state),
             stored_high_watermark: log.stored_high_watermark,
             traffic: log.traffic.get(),
         }
@@ -166,7 +215,7 @@ impl Log {
 }
 
 fn is_healthy(log: &Inner) -> bool {
-    matches!(log.state.borrow().health, Health::Online) && !log.shard.closed.get()
+    log.state.borrow().writer.is_online() && !log.shard.closed.get()
 }
 
 /// Whether it is healthy, and has no task that takes long.
@@ -177,7 +226,7 @@ fn may_leave(log: &Inner) -> bool {
 }
 
 fn resume(log: &Rc<Inner>) {
-    if log.state.borrow().goes_on() {
+    if log.state.borrow().writer.is_open() {
         log.resume();
     }
 }
@@ -214,7 +263,7 @@ async fn pause(log: Rc<Inner>, until: Instant) {
         return;
     }
     let Some(guard) = deadline(until, log.tasks.begin(Activity::Suspend)).await else { return };
-    if is_healthy(&log) && log.state.borrow().unwritten_bytes() == 0 {
+    if is_healthy(&log) && log.state.borrow().writer.unwritten_bytes() == 0 {
         log.committer().forget(&log);
         log.disk().write_back.forget(&log);
         log.state.borrow_mut().departure = Departure::Paused { _suspended: guard };

@@ -3,11 +3,12 @@
 //! Separate because it is the only code that touches the files of logs. It does so through the runtime only, so
 //! that the same code runs in simulation. Each shard has one [`Store`]; shards share a [`LogDir`].
 //!
-//! The path of a batch: [`Log::append`] assigns its offsets. `commit.rs` makes it durable with its
-//! group, small groups through `journal.rs`. The log then tells its [`Watcher`]. `write.rs` writes
-//! the batch to its segment, in the weaker modes through `page_cache.rs`. [`Log::read`] serves it from memory, later from disk. `cleaning/`
-//! compacts the sealed segments. Each task holds a guard of `tasks.rs`, which keeps conflicting
-//! tasks out.
+//! The path of a batch: [`Log::append`] assigns its offsets, and queues it in the log's
+//! [`flowstone_log::writer::Writer`]. That writer decides all that follows. `commit.rs` takes the
+//! log into a group. `steps.rs` copies the batch into pages, which `journal.rs` or `write.rs`
+//! writes, and `flush.rs` flushes. The log then tells its [`Watcher`]. [`Log::read`] serves the
+//! batch from memory, later from disk. `cleaning/` compacts the sealed segments. Each task holds a
+//! guard of `tasks.rs`, which keeps conflicting tasks out.
 
 mod ahead;
 mod allocation;
@@ -56,6 +57,7 @@ mod scan;
 mod seal;
 mod shortened;
 mod space;
+mod steps;
 mod store;
 mod tail;
 mod tails;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flowstone_log::compaction::Checkpoint;
+use flowstone_log::writer::Cursor;
 use flowstone_log::{
     AbortedTransaction, Active, Durability, End, Epochs, FileKind, LogConfig, Opened,
     ProducerState, RemotePart, Sealed, Segment, TransactionIndex, names, recovery,
@@ -27,7 +28,6 @@ use crate::cleaning;
 use crate::epochs;
 use crate::error::{Action, StorageError, how_to_give_up};
 use crate::home::flush_names;
-use crate::log::Writer;
 use crate::producers;
 use crate::seal::store_files;
 use crate::shortened::create_missing;
@@ -62,7 +62,7 @@ struct Dropped {
 /// A partition's log, as it was found or mended.
 pub(crate) struct Loaded {
     pub opened: Opened,
-    pub writer: Writer,
+    pub cursor: Cursor,
     /// Segments that wait for space to be stored.
     pub unstored: Vec<Sealed>,
     /// Its last segment is stored as a clean shutdown stores it.
@@ -464,7 +464,7 @@ impl Loader<'_> {
             let mebibytes = self.scanned_bytes >> 20;
             info!(log = %path.display(), mebibytes, seconds, "recovered");
         }
-        let writer = Writer::at(active.base, active.bytes, active.bytes > 0);
+        let cursor = Cursor::at(active.base, active.bytes, active.bytes > 0);
         let Self { sealed, epochs, producers, undecided, .. } = self;
         let opened =
             Opened { sealed, active, start, local_start, end, epochs, producers, undecided };
@@ -472,7 +472,7 @@ impl Loader<'_> {
         let gave_up = self.may_cut;
         Ok(Loaded {
             opened,
-            writer,
+            cursor,
             unstored,
             is_stored,
             gave_up,

@@ -9,14 +9,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flowstone_batch::{BatchHeader, Checked, Origin};
+use flowstone_log::writer::{QueuedBatch, Status};
 use flowstone_log::{ActiveProducer, Activity, Duplicate, LogConfig, Placed};
 use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Timestamp, Uuid};
 
 use crate::error::{AppendError, StorageError};
-use crate::tail::Waiting;
 
 pub(crate) use inner::Inner;
-pub(crate) use state::{Health, Pending, Portable, State, Unflushed, Writer};
+pub(crate) use state::State;
 
 /// The owner of a log, which is told when batches are durable, and when the log fails. The log
 /// holds no borrow during these calls, so a watcher may append and read.
@@ -63,17 +63,7 @@ pub struct Appended {
 }
 
 /// Whether a log takes writes.
-#[derive(Clone, Debug)]
-pub enum LogState {
-    /// The log takes writes.
-    Online,
-    /// The log takes no writes until the disk has space.
-    Full,
-    /// The log takes no writes until the process restarts.
-    Failed(StorageError),
-    /// The log was deleted, or its store has shut down.
-    Closed,
-}
+pub type LogState = Status<StorageError>;
 
 /// An open log. Clones are the same log.
 #[derive(Clone)]
@@ -95,12 +85,12 @@ impl Log {
             flowstone_log::Appended::Placed(placed) => placed,
             flowstone_log::Appended::Duplicate(known) => return Ok(state.retried(&batch, known)),
         };
-        let Checked { bytes, log_append_time, .. } = batch;
+        let Checked { header, bytes, log_append_time, .. } = batch;
         let base_offset = placed.base_offset;
         let last_offset = placed.last_offset;
         let log_start = state.core.start();
         drop(state);
-        self.write_placed(bytes, placed, epoch);
+        self.write_placed(bytes, placed, epoch, header.attributes.is_control());
         Ok(Appended { base_offset, last_offset, log_append_time, log_start, duplicate: false })
     }
 
@@ -119,20 +109,27 @@ impl Log {
     /// Calls `look` with the base offset, leader epoch and bytes of each batch that waits for the
     /// next group commit. The simulator uses this.
     pub fn show_waiting(&self, mut look: impl FnMut(Offset, LeaderEpoch, &[u8])) {
-        for batch in self.0.state.borrow().waiting() {
+        for batch in self.0.state.borrow().writer.queued_batches() {
             look(batch.base, batch.epoch, &batch.bytes);
         }
     }
 
     /// Queues a batch whose offsets the leader has just assigned.
-    pub(crate) fn write_placed(&self, bytes: Bytes, placed: Placed, epoch: LeaderEpoch) {
+    pub(crate) fn write_placed(
+        &self,
+        bytes: Bytes,
+        placed: Placed,
+        epoch: LeaderEpoch,
+        is_control: bool,
+    ) {
         let mut state = self.0.state.borrow_mut();
         if let Some(sealed) = placed.sealed {
             state.seal(*sealed);
         }
         let base = placed.base_offset;
         let last = placed.last_offset;
-        self.0.enqueue(&mut state, Waiting { bytes, begins: base, base, last, epoch });
+        let batch = QueuedBatch { bytes, previous_end: base, base, last, epoch, is_control };
+        self.0.enqueue(&mut state, batch);
         self.0.count_indexes(&mut state);
         drop(state);
         self.0.queue();
@@ -170,11 +167,11 @@ impl Log {
             return Err(AppendError::Offline(error));
         }
         let state = self.0.state.borrow();
-        match &state.health {
-            Health::Online if !state.truncations.is_cutting() => Ok(()),
-            Health::Online | Health::Full => Err(AppendError::DiskFull),
-            Health::Failed(error) => Err(AppendError::Offline(error.clone())),
-            Health::Closed => Err(AppendError::Closed),
+        match state.writer.status() {
+            LogState::Online if !state.truncations.is_cutting() => Ok(()),
+            LogState::Online | LogState::Full => Err(AppendError::DiskFull),
+            LogState::Failed(error) => Err(AppendError::Offline(error.clone())),
+            LogState::Closed => Err(AppendError::Closed),
         }
     }
 
@@ -209,7 +206,7 @@ impl Log {
     /// Everything below this offset meets the log's durability mode.
     pub fn durable_end(&self) -> Offset {
         let state = self.0.state.borrow();
-        state.truncations.bound(state.ends.durable())
+        state.truncations.bound(state.writer.ends().durable())
     }
 
     /// The size of the log's batches, in bytes.
@@ -224,9 +221,9 @@ impl Log {
 
     /// Whether it takes writes.
     pub fn state(&self) -> LogState {
-        match &self.0.state.borrow().health {
-            Health::Online if self.is_behind_backlog() => Health::Full,
-            health => health.clone(),
+        match self.0.state.borrow().writer.status() {
+            LogState::Online if self.is_behind_backlog() => LogState::Full,
+            status => status.clone(),
         }
     }
 
@@ -253,7 +250,10 @@ impl Log {
 
     /// Applies new topic configs.
     pub fn reconfigure(&self, config: Arc<LogConfig>) {
-        self.0.state.borrow_mut().core.reconfigure(config);
+        let mut state = self.0.state.borrow_mut();
+        state.writer.reconfigure(&config);
+        state.core.reconfigure(config);
+        drop(state);
         self.0.follow_cleanup_policy();
         self.0.queue(); // A stronger durability mode may require a flush.
     }
@@ -305,7 +305,7 @@ impl Log {
             || (self.config().is_tiered && self.0.tasks.has(Activity::Tombstones));
         let start = {
             let mut state = self.0.state.borrow_mut();
-            if matches!(state.health, Health::Closed) || self.0.shard.closed.get() {
+            if matches!(state.writer.status(), LogState::Closed) || self.0.shard.closed.get() {
                 return Err(StorageError::Closed);
             }
             let committed = state.committed();

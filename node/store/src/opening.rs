@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use flowstone_log::compaction::Checkpoint;
 use flowstone_log::scheduling::Class;
+use flowstone_log::writer::Cursor;
 use flowstone_log::{Log as Core, Opened, names};
 use flowstone_runtime::local::{Permit, Semaphore, oneshot};
 use flowstone_runtime::{fs, random_bytes, sleep, wall_clock};
@@ -22,7 +23,7 @@ use crate::dir::{CheckpointOffsets, Claim, LogDir};
 use crate::error::{Action, StorageError};
 use crate::home::{self, Owner};
 use crate::load;
-use crate::log::{Inner, Log, State, Watcher, Writer};
+use crate::log::{Inner, Log, State, Watcher};
 use crate::read::DamageLines;
 use crate::store::{Shard, Store};
 
@@ -122,7 +123,7 @@ impl Store {
         let exists = shard.take_home(at, &topic, id, may_be_needed).await?;
         let stored =
             if exists { dir.offsets(&topic, id.index) } else { CheckpointOffsets::default() };
-        let load::Loaded { opened, writer, unstored, is_stored, gave_up, cleaned, tombstones } =
+        let load::Loaded { opened, cursor, unstored, is_stored, gave_up, cleaned, tombstones } =
             if exists {
                 let CheckpointOffsets { recovery_point, start, high_watermark } = stored;
                 let found = load::Found {
@@ -150,12 +151,12 @@ impl Store {
                 };
                 home::create(dir, &path, &topic, id.index, id.topic, class).await?;
                 let opened = Opened::empty(wall_clock());
-                let writer = Writer::new(Offset::ZERO);
+                let cursor = Cursor::new(Offset::ZERO);
                 let unstored = Vec::new();
                 let cleaned = Checkpoint::default();
                 load::Loaded {
                     opened,
-                    writer,
+                    cursor,
                     unstored,
                     is_stored: true,
                     gave_up: false,
@@ -179,7 +180,7 @@ impl Store {
         let mut core = Core::new(config, jitter_seed, opened);
         core.lead(leader_epoch);
         let cleaning = Cleaning::new(cleaned, tombstones);
-        let mut state = State::new(core, writer, unstored, is_stored);
+        let mut state = State::opened(core, cursor, unstored, is_stored);
         state.cleaning = cleaning;
         let identity = Identity { dir: at, path, topic, id };
         let log = self.new_log(identity, state, stored_high_watermark, watcher, is_apart);

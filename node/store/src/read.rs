@@ -10,12 +10,13 @@ use bytes::Bytes;
 use flowstone_batch::BatchHeader;
 use flowstone_log::scheduling::Class;
 use flowstone_log::windows::headers;
+use flowstone_log::writer::QueuedBatch;
 use flowstone_log::{Activity, Cut, CutEnd, Located, OffsetIndex, OnDisk, Wanted, cut, old_format};
 use flowstone_runtime::{Boxed, Buffer, PAGE_BYTES, now};
 use flowstone_types::{Instant, Offset};
 
 use crate::error::{Action, ReadError, StorageError};
-use crate::log::{Health, Inner, Log, Pending};
+use crate::log::{Inner, Log, LogState};
 use crate::read_cache::{Need, Window};
 
 /// The smallest and the largest first read from disk. A smaller read would cost as much, and a
@@ -205,10 +206,10 @@ impl Log {
         at_least_one: bool,
     ) -> Result<Glance, ReadError> {
         let state = self.0.state.borrow();
-        match &state.health {
-            Health::Online | Health::Full => {}
-            Health::Failed(error) => return Err(error.clone().into()),
-            Health::Closed => return Err(ReadError::Closed),
+        match state.writer.status() {
+            LogState::Online | LogState::Full => {}
+            LogState::Failed(error) => return Err(error.clone().into()),
+            LogState::Closed => return Err(ReadError::Closed),
         }
         let (start, end) = (state.core.start(), state.readable());
         state.must_have(from)?;
@@ -223,8 +224,8 @@ impl Log {
         if let Some(out) = state.tail.read(wanted, active.base, &active.index) {
             return Ok(Glance::Read(out));
         }
-        if from >= state.ends.written() {
-            return Ok(Glance::Read(waiting(&state.pending, wanted)));
+        if from >= state.writer.ends().written() {
+            return Ok(Glance::Read(waiting(state.writer.queued_batches(), wanted)));
         }
         Ok(Glance::Wanted(wanted))
     }
@@ -234,7 +235,7 @@ impl Log {
             let from = wanted.from;
             let read = loop {
                 // Batches from the offset `written` on are not in their segment yet.
-                let written = self.0.state.borrow().ends.written();
+                let written = self.0.state.borrow().writer.ends().written();
                 let stored = Wanted { below: wanted.below.min(written), ..wanted };
                 match self.0.read_disk(stored).await {
                     Ok(Some(out)) => {
@@ -275,7 +276,8 @@ impl Log {
     /// now. The file may change at any time, so the caller must check what it reads there.
     pub async fn locate(&self, from: Offset) -> Option<(PathBuf, u64)> {
         let _reading = self.0.tasks.try_begin(Activity::Read)?;
-        let is_stored = from >= self.local_start() && from < self.0.state.borrow().ends.written();
+        let is_stored =
+            from >= self.local_start() && from < self.0.state.borrow().writer.ends().written();
         if !is_stored || self.0.is_closed() {
             return None;
         }
@@ -298,7 +300,7 @@ impl Log {
     /// Whether a read from `from` on finds its first batch in memory.
     pub fn is_at_hand(&self, from: Offset) -> bool {
         let state = self.0.state.borrow();
-        from >= state.ends.written() || state.tail.covers(from)
+        from >= state.writer.ends().written() || state.tail.covers(from)
     }
 
     /// The bytes from the batch with `from` to the log's end, too high by at most one index
@@ -329,9 +331,9 @@ impl Log {
 }
 
 /// Copies of batches that wait for their write. Followers get them before they are on disk, and so do consumers in `memory` mode.
-fn waiting(pending: &std::collections::VecDeque<Pending>, wanted: Wanted) -> ReadOut {
+fn waiting<'a>(batches: impl Iterator<Item = &'a QueuedBatch>, wanted: Wanted) -> ReadOut {
     let mut out = ReadOut::nothing(wanted.from);
-    for batch in pending.iter().filter_map(Pending::batch) {
+    for batch in batches {
         if batch.last < wanted.from {
             continue;
         }
@@ -441,7 +443,7 @@ impl Inner {
     }
 
     pub fn is_closed(&self) -> bool {
-        matches!(self.state.borrow().health, Health::Closed)
+        matches!(self.state.borrow().writer.status(), LogState::Closed)
     }
 
     /// Whether the log has a segment at `base`.
@@ -452,8 +454,8 @@ impl Inner {
     /// Bytes of a segment that are written. 0 if the segment is gone.
     pub fn limit(&self, base: Offset) -> u64 {
         let state = self.state.borrow();
-        if base == state.writer.base {
-            return state.writer.position;
+        if base == state.writer.cursor().segment {
+            return state.writer.cursor().written;
         }
         let located = state.core.locate(base);
         if located.base == base { located.bytes } else { 0 }
@@ -462,7 +464,7 @@ impl Inner {
     /// The offset behind the written batches of the segment at `base`.
     pub fn written_end(&self, base: Offset) -> Offset {
         let state = self.state.borrow();
-        let written = state.ends.written();
+        let written = state.writer.ends().written();
         state.core.locate(base).next.map_or(written, |next| next.min(written))
     }
 
@@ -476,8 +478,8 @@ impl Inner {
                 // Retention removed the segment while the read waited. The reader must not skip to the next one.
                 state.must_have(offset)?;
             }
-            if located.base == state.writer.base {
-                located.bytes = state.writer.position;
+            if located.base == state.writer.cursor().segment {
+                located.bytes = state.writer.cursor().written;
             }
             let known = if offset <= located.base {
                 Some([0; 2])

@@ -178,7 +178,8 @@ impl<S: Sources> Repair<'_, S> {
     fn check(&self) -> Result<(), Stop> {
         let log = self.log;
         let state = self.log.state.borrow();
-        let is_online = state.goes_on() && log.dir_failure().is_none() && !log.shard.closed.get();
+        let is_online =
+            state.writer.is_open() && log.dir_failure().is_none() && !log.shard.closed.get();
         let is_current = state.cleaning.is_untruncated() && state.core.has_spans(&[self.span]);
         let may_go_on = is_online && is_current && log.tasks.may_begin(Activity::Repair);
         if may_go_on { Ok(()) } else { Err(Stop::Outdated) }

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 
 use flowstone_batch::BatchHeader;
+use flowstone_log::writer::QueuedBatch;
 use flowstone_log::{Activity, Expired, FileKind, TimestampOffset, names};
 use flowstone_runtime::{fs, now, yield_now};
 use flowstone_types::{Instant, Offset, Timestamp, millis};
@@ -11,7 +12,7 @@ use tracing::{info, warn};
 
 use crate::error::{Action, ReadError, StorageError, out_of_space};
 use crate::home::{flush_names, write_file};
-use crate::log::{Health, Inner, Log, Pending};
+use crate::log::{Inner, Log, LogState};
 use crate::store::Store;
 
 /// Retention looks at this many logs before other tasks have a turn.
@@ -76,7 +77,7 @@ async fn retain(log: &Rc<Inner>, now: Timestamp) -> Result<(), ReadError> {
         log.report(); // What was just flushed is told first: no log starts above its durable end.
         let expired = {
             let state = log.state.borrow();
-            if !state.goes_on() || log.shard.closed.get() || log.is_suspended() {
+            if !state.writer.is_open() || log.shard.closed.get() || log.is_suspended() {
                 return Ok(());
             }
             state.core.expired(now, state.committed(), may_roll)
@@ -149,33 +150,35 @@ pub(crate) async fn largest_timestamp(
 /// Whether batches of the active segment wait for space, and no earlier segment does.
 fn is_stuck(log: &Inner) -> bool {
     let state = log.state.borrow();
-    matches!(state.health, Health::Full)
-        && state.writer.base == state.core.active().base
-        && !state.pending.is_empty()
+    matches!(state.writer.status(), LogState::Full)
+        && state.writer.cursor().segment == state.core.active().base
+        && state.writer.has_queued()
 }
 
 /// Ends the active segment before the batches that wait for space, if all its earlier records can be deleted. `has_expired`
 /// says whether retention wants all of the segment. Returns whether the segment has ended.
 fn roll_before_waiting(log: &Inner, has_expired: bool, now: Timestamp) -> bool {
     let mut state = log.state.borrow_mut();
-    let header = |pending: &Pending| {
-        let batch = pending.batch()?;
+    if !state.writer.has_only_batches() {
+        return false;
+    }
+    let header = |batch: &QueuedBatch| {
         let header = BatchHeader::parse(&batch.bytes).ok()?;
         Some(BatchHeader { base_offset: batch.base, leader_epoch: batch.epoch, ..header })
     };
     let waiting: Vec<_> =
-        state.pending.iter().map(header).collect::<Option<_>>().unwrap_or_default();
+        state.writer.queued_batches().map(header).collect::<Option<_>>().unwrap_or_default();
     let may_go = waiting.first().is_some_and(|first| {
         // The journal has the places of early batches.
-        !state.has_early_batches()
+        !state.writer.has_early_batches()
             && first.base_offset <= state.committed()
             && (has_expired || first.base_offset <= state.core.start())
     });
     let Some(sealed) = may_go.then(|| state.core.roll_before(&waiting, now)).flatten() else {
         return false;
     };
-    state.seal(sealed);
-    state.pending.rotate_right(1); // The seal comes before the waiting batches.
+    state.writer.seal_before_queued(sealed.end());
+    state.store_later(sealed);
     log.count_indexes(&mut state);
     true
 }
@@ -185,7 +188,12 @@ async fn forget(log: &Rc<Inner>, count: usize) -> Result<(), ReadError> {
     // The file of the next segment must be durable first. Otherwise a replay could create a deleted segment again.
     let next = {
         let state = log.state.borrow();
-        state.core.sealed().get(count).map(|it| it.base).filter(|base| *base < state.writer.base)
+        state
+            .core
+            .sealed()
+            .get(count)
+            .map(|it| it.base)
+            .filter(|base| *base < state.writer.cursor().segment)
     };
     let next = if let Some(next) = next { next } else { log.make_active().await? };
     log.flush_ended().await?;
@@ -219,7 +227,8 @@ async fn keep_producers(log: &Rc<Inner>, count: usize) -> Result<bool, StorageEr
     let sealed = {
         let state = log.state.borrow();
         let going = state.core.sealed()[..count].iter().rev();
-        let mut left = going.filter(|segment| segment.base < state.first_unflushed_segment());
+        let mut left =
+            going.filter(|segment| segment.base < state.writer.first_unflushed_segment());
         left.find_map(|it| state.sealing.get(&it.base).cloned())
     };
     let Some(sealed) = sealed else { return Ok(true) };

@@ -8,13 +8,14 @@ use std::path::Path;
 use std::rc::Rc;
 
 use flowstone_log::names::{self, segment_file};
+use flowstone_log::writer::Cursor;
 use flowstone_log::{Activity, FileKind, Sealed};
 use flowstone_runtime::spawn;
 use flowstone_types::{Offset, Timestamp};
 
 use crate::error::{Action, StorageError};
 use crate::home::{flush_names, write_file};
-use crate::log::{Health, Inner};
+use crate::log::Inner;
 
 /// How often a shutdown tries to store what a log has left to store.
 const LAST_ATTEMPTS: u32 = 3;
@@ -36,7 +37,7 @@ impl Inner {
         // tries it again, must not wait for us.
         let unstored = || self.shard.unstored.borrow().iter().any(|log| Rc::ptr_eq(log, self));
         self.until(|state| {
-            let online = matches!(state.health, Health::Online);
+            let online = state.writer.is_online();
             let waits = online && !self.is_suspended() && !unstored();
             !state.sealing.contains_key(&base) || !waits
         })
@@ -46,16 +47,17 @@ impl Inner {
     /// Makes the file of an empty active segment: its name holds the log's end, should all other segments go. Returns its base.
     pub async fn make_active(&self) -> Result<Offset, StorageError> {
         // A commit may make it itself.
-        self.until(|state| state.writer.created || !self.tasks.has(Activity::Commit)).await;
-        let writer = self.state.borrow().writer;
-        if writer.created || self.is_closed() {
-            return Ok(writer.base);
+        self.until(|state| state.writer.cursor().has_file || !self.tasks.has(Activity::Commit))
+            .await;
+        let Cursor { segment, has_file, .. } = self.state.borrow().writer.cursor();
+        if has_file || self.is_closed() {
+            return Ok(segment);
         }
         let make = async || {
-            self.shard.file(self, writer.base, true).await?;
+            self.shard.file(self, segment, true).await?;
             flush_names(&self.path()).await
         };
-        self.log_dir().with_reserve(make).await.map(|()| writer.base)
+        self.log_dir().with_reserve(make).await.map(|()| segment)
     }
 
     /// Starts to store the segments that the writer has left, unless that is under way.
@@ -155,10 +157,10 @@ impl crate::log::State {
 
     /// The oldest segment that is flushed and not stored.
     fn next_to_store(&self) -> Option<Rc<Sealed>> {
-        if !self.goes_on() {
+        if !self.writer.is_open() {
             return None;
         }
         let (base, sealed) = self.sealing.first_key_value()?;
-        (*base < self.first_unflushed_segment()).then(|| sealed.clone())
+        (*base < self.writer.first_unflushed_segment()).then(|| sealed.clone())
     }
 }

@@ -15,9 +15,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flowstone_log::writer::{Extent, QueuedBatch};
 use flowstone_log::{CutEnd, OffsetIndex, Wanted, cut, point_from_end};
 use flowstone_runtime::{Buffer, PAGE_BYTES, SharedBuffer, now, turn_began};
-use flowstone_types::{Instant, LeaderEpoch, Offset};
+use flowstone_types::{Instant, Offset};
 
 use crate::read::ReadOut;
 
@@ -39,25 +40,11 @@ const QUICK_FILL: Duration = Duration::from_secs(1);
 /// How many consecutive small runs are merged into one.
 const MERGED_RUNS: usize = 16;
 
-/// A batch that has its offsets, and waits for its write.
-pub struct Waiting {
-    pub bytes: Bytes,
-    /// The log end offset before this batch. It is below `base` if compaction has left a gap in the
-    /// leader's log.
-    pub begins: Offset,
-    pub base: Offset,
-    pub last: Offset,
-    pub epoch: LeaderEpoch,
-}
-
-impl Waiting {
-    /// Prepares the batch for a wait behind the running commit, which began at `commit`. If that
-    /// commit is slow, the batch is copied, so that it does not keep its whole request in memory.
-    pub fn behind(mut self, commit: Option<Instant>) -> Self {
-        if commit.is_some_and(|began| began.after(SLOW_COMMIT) <= turn_began()) {
-            self.bytes = Bytes::copy_from_slice(&self.bytes);
-        }
-        self
+/// Prepares a batch for a wait behind the running commit, which began at `commit`. If that commit is
+/// slow, the batch is copied, so that it does not keep its whole request in memory.
+pub fn copy_if_commit_is_slow(batch: &mut QueuedBatch, commit: Option<Instant>) {
+    if commit.is_some_and(|began| began.after(SLOW_COMMIT) <= turn_began()) {
+        batch.bytes = Bytes::copy_from_slice(&batch.bytes);
     }
 }
 
@@ -92,10 +79,10 @@ impl Run {
         segment: Offset,
         start: u64,
         before: &[u8],
-        batches: impl Iterator<Item = &'a Waiting> + Clone,
+        batches: impl Iterator<Item = &'a QueuedBatch> + Clone,
         tail: &Tail,
     ) -> Self {
-        let first = batches.clone().next().expect("a write has something to write").begins;
+        let first = batches.clone().next().expect("a write has something to write").previous_end;
         let new_bytes = bytes_of(batches.clone());
         let bytes = before.len() + new_bytes;
         let mut pages = tail.buffer(bytes.max(tail.room_to_grow(new_bytes, turn_began())));
@@ -114,6 +101,11 @@ impl Run {
     /// The run's batches.
     pub fn batches(&self) -> &[u8] {
         &self.pages[self.range()]
+    }
+
+    /// Where the run's batches belong.
+    pub const fn extent(&self) -> Extent {
+        Extent { segment: self.segment, start: self.start, end: self.end, next: self.next }
     }
 
     /// The size of the run's batches.
@@ -147,12 +139,12 @@ impl Run {
     }
 }
 
-fn bytes_of<'a>(batches: impl Iterator<Item = &'a Waiting>) -> usize {
+fn bytes_of<'a>(batches: impl Iterator<Item = &'a QueuedBatch>) -> usize {
     batches.map(|batch| batch.bytes.len()).sum()
 }
 
 /// Copies batches to the start of `room`, with their offsets and epochs. Returns the offset after the last.
-fn copy_stamped<'a>(mut room: &mut [u8], batches: impl Iterator<Item = &'a Waiting>) -> Offset {
+fn copy_stamped<'a>(mut room: &mut [u8], batches: impl Iterator<Item = &'a QueuedBatch>) -> Offset {
     let mut next = None;
     for batch in batches {
         let copy = room.split_off_mut(..batch.bytes.len()).expect("the batches fit");
@@ -173,16 +165,9 @@ const WRITE_RUNS_MAX: usize = 512;
 
 /// The bytes of one write to a segment.
 pub struct Unwritten {
-    /// The base offset of the segment.
-    pub segment: Offset,
-    /// The position of the first byte.
-    pub at: u64,
+    pub extent: Extent,
     /// Bytes that follow each other. For direct I/O, they are whole pages.
     pub parts: Vec<Bytes>,
-    /// Position after the last batch.
-    pub end: u64,
-    /// The offset after the last batch.
-    pub next: Offset,
 }
 
 /// The newest runs of one log, which are kept in memory.
@@ -237,10 +222,10 @@ impl Tail {
         &mut self,
         segment: Offset,
         start: u64,
-        batches: impl Iterator<Item = &'a Waiting> + Clone,
+        batches: impl Iterator<Item = &'a QueuedBatch> + Clone,
     ) -> Option<Run> {
         let last = self.runs.back_mut().filter(|run| run.segment == segment && run.end == start)?;
-        let first = batches.clone().next()?.begins;
+        let first = batches.clone().next()?.previous_end;
         let bytes = bytes_of(batches.clone());
         if !last.has_room(bytes) {
             return None;
@@ -353,7 +338,7 @@ impl Tail {
         let batches = |run: &Run| run.slice(run.start.max(position), run.end);
         let parts = self.runs.range(from..to).map(batches).collect();
         let Run { segment, next, end, .. } = self.runs[to - 1];
-        Some(Unwritten { segment, at: position, parts, end, next })
+        Some(Unwritten { extent: Extent { segment, start: position, end, next }, parts })
     }
 
     /// The pages of the next write to the segment, which ends at the offset `written` and at
@@ -382,7 +367,7 @@ impl Tail {
         }
         parts.push(last.slice(taken_to, last.pages_at + last.pages.len() as u64));
         let Run { segment, next, end, .. } = *last;
-        Some(Unwritten { segment, at, parts, end, next })
+        Some(Unwritten { extent: Extent { segment, start: at, end, next }, parts })
     }
 
     /// Drops the runs that begin at or after `end`.
@@ -474,6 +459,7 @@ impl Tail {
 mod tests {
     use super::*;
     use flowstone_runtime::block_on;
+    use flowstone_types::LeaderEpoch;
 
     /// A tail, and the bytes that its segment must get.
     #[derive(Default)]
@@ -490,8 +476,14 @@ mod tests {
             let epoch = LeaderEpoch(3);
             let start = self.expected.len();
             let mut bytes = vec![self.next as u8 | 0x80; len];
-            let batch =
-                Waiting { bytes: bytes.clone().into(), begins: base, base, last: base, epoch };
+            let batch = QueuedBatch {
+                bytes: bytes.clone().into(),
+                previous_end: base,
+                base,
+                last: base,
+                epoch,
+                is_control: false,
+            };
             flowstone_batch::stamp(&mut bytes, base, epoch);
             let batches = std::iter::once(&batch);
             let in_place = self.tail.build_in_place(Offset::ZERO, start as u64, batches.clone());
@@ -510,8 +502,12 @@ mod tests {
         /// The write for a segment that ends at this offset and position. It must have the expected bytes, and then zeros.
         fn write(&self, written: i64, position: usize) -> Unwritten {
             let unwritten = self.tail.unwritten(Offset(written), position as u64).unwrap();
-            assert_eq!(unwritten.at, page_of(position as u64), "no whole page is written twice");
-            let mut expected = self.expected[unwritten.at as usize..].to_vec();
+            assert_eq!(
+                unwritten.extent.start,
+                page_of(position as u64),
+                "no whole page is written twice"
+            );
+            let mut expected = self.expected[unwritten.extent.start as usize..].to_vec();
             expected.resize(expected.len().next_multiple_of(PAGE_BYTES), 0);
             assert_eq!(unwritten.parts.concat(), expected);
             assert!(unwritten.parts.iter().all(|part| !part.is_empty()));

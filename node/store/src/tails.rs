@@ -106,7 +106,11 @@ impl Shard {
             };
             let mut state = inner.state.borrow_mut();
             // A log that is offline or closed writes nothing more, so all its runs may go.
-            let written = if state.goes_on() { state.ends.written() } else { Offset(i64::MAX) };
+            let written = if state.writer.is_open() {
+                state.writer.ends().written()
+            } else {
+                Offset(i64::MAX)
+            };
             let is_dropped = state.tail.drop_oldest(written).is_some();
             let class = if is_dropped { tails.logs[&log].0.0 } else { Class::Leaving };
             tails.set(log, state.tail.oldest().map(|oldest| (class, oldest)), state.tail.memory());

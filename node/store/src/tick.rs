@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_log::Durability;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::{deadline, fs, now, spawn};
 use flowstone_types::{Instant, Timestamp, millis};
@@ -203,10 +202,10 @@ async fn remove_file(dir: &LogDir, path: &Path, late_at: Instant) -> io::Result<
 /// Frees the runs that the page cache has too, also in a log that has become idle.
 fn drop_cached_runs(log: &Inner) {
     let mut state = log.state.borrow_mut();
-    if !state.page_cache.is_used || state.tail.memory() == 0 {
+    if !state.writer.is_cached() || state.tail.memory() == 0 {
         return;
     }
-    let written = state.ends.written();
+    let written = state.writer.ends().written();
     state.tail.drop_cached(written, 0);
     let memory = state.tail.memory();
     drop(state);
@@ -215,15 +214,8 @@ fn drop_cached_runs(log: &Inner) {
 
 /// `flush.ms`, in the modes that do not flush each group.
 fn flush_if_late(log: &Rc<Inner>, now: Instant) {
-    let mut state = log.state.borrow_mut();
-    let config = state.core.config();
-    if config.durability == Durability::Flushed {
-        return;
-    }
-    let limit = millis(config.flush_ms);
-    if state.unflushed.since.is_some_and(|since| now.since(since) >= limit) {
-        state.unflushed.is_due = true;
-        drop(state);
+    let is_late = log.state.borrow_mut().writer.tick(now);
+    if is_late {
         log.queue();
     }
 }

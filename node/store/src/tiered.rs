@@ -19,7 +19,7 @@ use tracing::warn;
 use crate::error::{Action, ReadError, StorageError};
 use crate::home::write_file;
 use crate::load::remove;
-use crate::log::{Health, Inner, Log, State};
+use crate::log::{Inner, Log, LogState, State};
 use crate::retention::{date, largest_timestamp};
 use crate::scan::SegmentScan;
 use crate::transactions;
@@ -166,14 +166,14 @@ impl Log {
     /// A file that only saves calls to the store, if it can be read.
     pub async fn read_hint(&self, name: &str) -> Option<Vec<u8>> {
         let _reading = self.0.tasks.begin(Activity::Read).await;
-        self.0.state.borrow().must_go_on().ok()?;
+        self.0.state.borrow().must_be_open().ok()?;
         fs::read(&self.path().join(name)).await.ok()
     }
 
     /// Replaces such a file.
     pub async fn write_hint(&self, name: &str, bytes: Vec<u8>) -> Result<(), StorageError> {
         let _storing = self.0.tasks.begin(Activity::Tombstones).await;
-        self.0.state.borrow().must_go_on()?;
+        self.0.state.borrow().must_be_open()?;
         write_file(&self.path(), name, bytes).await
     }
 }
@@ -254,16 +254,16 @@ impl State {
     }
 
     fn decided_end(&self) -> Offset {
-        let stored = self.sealing.keys().next().copied().unwrap_or(self.writer.base);
+        let stored = self.sealing.keys().next().copied().unwrap_or(self.writer.cursor().segment);
         self.truncations.bound(self.core.decided_below(self.committed()).min(stored))
     }
 
     /// The sealed segment at `base`, and the base of the next one.
     fn sealed_at(&self, base: Offset) -> Result<(Segment, Offset), ReadError> {
-        if matches!(self.health, Health::Closed) {
+        if matches!(self.writer.status(), LogState::Closed) {
             return Err(ReadError::Closed);
         }
-        self.must_go_on()?;
+        self.must_be_open()?;
         let sealed = self.core.sealed();
         let found = sealed.binary_search_by_key(&base, |segment| segment.base).ok();
         found.map(|at| sealed[at]).zip(self.core.locate(base).next).ok_or(ReadError::NotLocal(base))
@@ -307,7 +307,7 @@ fn write_remote_part(log: &Inner, base: Offset) -> Boxed<'_, Result<(), StorageE
     Box::pin(async move {
         let part = {
             let state = log.state.borrow();
-            state.must_go_on()?;
+            state.must_be_open()?;
             let core = &state.core;
             // The end is the base of a segment, also if the log starts inside of that.
             let end = core.locate(core.local_start()).base.max(base);

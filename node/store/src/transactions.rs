@@ -37,7 +37,8 @@ impl Log {
         self.0.state.borrow_mut().core.producers.abandon(ticket);
     }
 
-    /// Appends a marker, as [`Log::append`] appends a batch. Returns its offset.
+    /// Appends a marker, as [`Log::append`] appends a batch. Returns its offset. In every durability
+    /// mode, the marker is durable only once it is on stable storage.
     pub fn append_marker(
         &self,
         marker: &Marker,
@@ -47,7 +48,7 @@ impl Log {
         self.takes()?;
         let (bytes, placed) = self.0.state.borrow_mut().core.append_marker(marker, epoch, now)?;
         let offset = placed.base_offset;
-        self.write_placed(bytes, placed, epoch);
+        self.write_placed(bytes, placed, epoch, true);
         Ok(offset)
     }
 

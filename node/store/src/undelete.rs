@@ -23,7 +23,7 @@ use crate::config::LogSpec;
 use crate::dir::{FoundPartition, LogDir, distrust, is_cut_allowed, lock};
 use crate::error::{Action, StorageError};
 use crate::home::{self, Owner};
-use crate::log::{Health, Inner, State};
+use crate::log::{Inner, State};
 use crate::store::Shard;
 
 /// The kept logs of one topic, by partition, each with the path of its directory.
@@ -154,9 +154,9 @@ impl LogDir {
 /// Flushes what counted as replicated. Returns whether the log can be kept, with `free_percent` of its volume free.
 /// It is flushed in any case: if the node ends before the directory is renamed, the next start keeps the log.
 pub(crate) async fn prepare_to_keep(log: &Rc<Inner>, free_percent: i32) -> bool {
-    let is_online = |state: &State| matches!(state.health, Health::Online);
+    let is_online = |state: &State| state.writer.is_online();
     log.until(|state| !log.is_suspended() || !is_online(state)).await;
-    let end = log.state.borrow().ends.durable();
+    let end = log.state.borrow().writer.ends().durable();
     if !is_online(&log.state.borrow()) || log.clone().settle(|_| end).await.is_err() {
         return false;
     }

@@ -27,10 +27,11 @@ impl Inner {
     /// Notes that the next batch waits for a new segment, if it does.
     pub fn note_roll(&self) -> Option<Rolling<'_>> {
         let mut state = self.state.borrow_mut();
-        if !state.awaits_segment() || state.has_early_batches() {
+        if !state.writer.awaits_segment() || state.writer.has_early_batches() {
             return None;
         }
-        let is_first = !state.writer.created && state.writer.base == Offset::ZERO;
+        let is_first =
+            !state.writer.cursor().has_file && state.writer.cursor().segment == Offset::ZERO;
         state.group.last_roll = LastRoll { began: turn_began(), ended: Instant::NEVER, is_first };
         Some(Rolling(self))
     }

@@ -15,7 +15,7 @@ impl Log {
             self.0.mark_changed();
         }
         state.high_watermark = Some(to);
-        let stored = state.ends.written().max(state.stable());
+        let stored = state.writer.ends().written().max(state.writer.ends().stable());
         state.core.committed(to.min(stored));
     }
 
@@ -35,12 +35,12 @@ impl Log {
 impl State {
     /// What the next start is told: what is committed or, where nobody tells that, durable.
     pub fn high_watermark(&self) -> Offset {
-        self.high_watermark.unwrap_or(self.ends.durable())
+        self.high_watermark.unwrap_or(self.writer.ends().durable())
     }
 
     /// Everything below may be deleted, as far as this node knows: it is durable and committed.
     pub fn committed(&self) -> Offset {
-        let durable = self.ends.durable();
+        let durable = self.writer.ends().durable();
         self.high_watermark.map_or(durable, |committed| committed.min(durable))
     }
 }

@@ -71,7 +71,7 @@ impl WriteBack {
             && self.running.get() < LOGS_AT_ONCE
             && let Some(log) = self.next(shard)
         {
-            let bytes = log.state.borrow().unwritten_bytes();
+            let bytes = log.state.borrow().writer.unwritten_bytes();
             if bytes > 0 && !log.tasks.has(Activity::Write) {
                 started += bytes;
                 start(&log);
@@ -100,7 +100,7 @@ pub fn start(log: &Rc<Inner>) {
     let running = &log.shard.disks[dir].write_back.running;
     running.set(running.get() + 1);
     spawn(async move {
-        let end = log.state.borrow().ends.journaled();
+        let end = log.state.borrow().writer.ends().journaled();
         if let Err(error) = log.write_up_to(end).await {
             log.trouble(&error);
         }

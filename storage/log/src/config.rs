@@ -3,7 +3,7 @@
 use flowstone_types::{Offset, Timestamp};
 
 /// When a produce counts as durable (`flowstone.durability`).
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Durability {
     /// Acknowledged after it is on stable storage.
     #[default]

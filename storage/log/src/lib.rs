@@ -14,7 +14,6 @@ mod activities;
 mod checkpoint;
 pub mod compaction;
 mod config;
-mod ends;
 mod epochs;
 pub mod groups;
 mod index;
@@ -37,6 +36,7 @@ mod segment;
 pub mod space;
 mod transactions;
 pub mod windows;
+pub mod writer;
 
 pub use activities::{Activities, Activity};
 pub use checkpoint::{
@@ -44,7 +44,6 @@ pub use checkpoint::{
     decode_partition_metadata, encode_clean_shutdown, encode_offsets, encode_partition_metadata,
 };
 pub use config::{Compaction, Durability, LogConfig};
-pub use ends::Ends;
 pub use epochs::Epochs;
 pub use index::{CorruptIndex, OffsetIndex, TimeIndex, TimestampOffset};
 pub use kept::KeptLog;

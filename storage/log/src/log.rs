@@ -27,6 +27,7 @@ use crate::index::{OffsetIndex, TimeIndex};
 use crate::producers::{Outcome, ProducerError, ProducerState};
 use crate::segment::{Active, Segment};
 use crate::transactions::{AbortedTransaction, TransactionIndex};
+use crate::writer::SegmentEnd;
 
 pub use copied::{NotCopied, Segments};
 pub use mirrored::NotMirrored;
@@ -174,6 +175,13 @@ pub struct Sealed {
     pub snapshot: Vec<u8>,
     /// The leader epoch checkpoint, where it changed.
     pub epochs: Option<String>,
+}
+
+impl Sealed {
+    /// What the log's writer needs to end the segment.
+    pub const fn end(&self) -> SegmentEnd {
+        SegmentEnd { base: self.segment.base, bytes: self.segment.bytes, next: self.next }
+    }
 }
 
 /// What retention wants next.

@@ -30,7 +30,7 @@ use tracing::{error, warn};
 
 use crate::error::{Action, ReadError, StorageError};
 use crate::load::remove;
-use crate::log::{Health, Inner, Log, State};
+use crate::log::{Inner, Log, State};
 use crate::retention::largest_timestamp;
 use crate::store::Store;
 use expiry::Expiry;
@@ -317,9 +317,9 @@ impl State {
 
     /// Everything below is committed, decided, and in segments that are stored.
     fn cleanable_end(&self) -> Offset {
-        let stored = self.sealing.keys().next().map_or(self.writer.base, |base| *base);
+        let stored = self.sealing.keys().next().map_or(self.writer.cursor().segment, |base| *base);
         let decided = self.core.decided_below(self.high_watermark());
-        self.committed().min(decided).min(stored).min(self.writer.base)
+        self.committed().min(decided).min(stored).min(self.writer.cursor().segment)
     }
 
     fn backlog(&self, config: &Compaction, time: Timestamp) -> Backlog {
@@ -336,7 +336,7 @@ impl State {
 fn compaction(log: &Inner) -> Option<Compaction> {
     let state = log.state.borrow();
     let config = state.core.config().compaction?;
-    let is_online = matches!(state.health, Health::Online) && !log.shard.closed.get();
+    let is_online = state.writer.is_online() && !log.shard.closed.get();
     let is_free = log.tasks.may_begin(Activity::Pass) && !log.is_suspended();
     let is_ready = state.high_watermark.is_some() && now() >= state.cleaning.not_before;
     (is_online && is_free && is_ready && log.dir_failure().is_none()).then_some(config)
@@ -407,7 +407,7 @@ async fn prepare_cleaning(log: &Rc<Inner>, time: Timestamp) -> Result<(), Stop> 
     let read: Result<(), Stop> = read.await;
     let state = log.state.borrow();
     read.map_err(|stop| {
-        if state.goes_on() && state.core.has_spans(&dirty) { stop } else { Stop::Outdated }
+        if state.writer.is_open() && state.core.has_spans(&dirty) { stop } else { Stop::Outdated }
     })
 }
 

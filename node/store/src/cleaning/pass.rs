@@ -23,7 +23,7 @@ use super::output::{Output, discard};
 use super::{Clock, Due, Stop, advance_expiry, compaction, next_pass, tombstones};
 use crate::error::{Action, ReadError, StorageError};
 use crate::home::write_file;
-use crate::log::{Health, Inner, Log};
+use crate::log::{Inner, Log};
 use crate::tasks::Guard;
 
 /// A pass under way.
@@ -62,7 +62,7 @@ pub(super) async fn run(log: &Rc<Inner>, at: usize, clock: Clock) -> Result<bool
                 log.shard.config.cleaner.abandoned();
                 info!(log = %log.path().display(), "compaction abandoned: the log was truncated, moved, reconfigured or closed, or its disk is full");
             }
-            if log.state.borrow().goes_on()
+            if log.state.borrow().writer.is_open()
                 && let Err(error) = discard(&log.path()).await
             {
                 log.shard.fail_dir(log.dir(), &error);
@@ -101,7 +101,10 @@ impl<'a> Pass<'a> {
         let mut left = &due.backlog.spans[..];
         let cleanable = left.last().expect("a log that is due has segments").end;
         assert!(cleanable <= log.state.borrow().committed(), "a pass reads only committed records");
-        assert!(cleanable <= log.state.borrow().writer.base, "a pass reads only sealed segments");
+        assert!(
+            cleanable <= log.state.borrow().writer.cursor().segment,
+            "a pass reads only sealed segments"
+        );
         // A `*.cleaned` file of an earlier pass would make a start abandon the swaps of this one.
         discard(&log.path()).await?;
 
@@ -354,7 +357,7 @@ impl<'a> Pass<'a> {
     pub fn check(&self) -> Result<(), Stop> {
         let log = self.log;
         let state = self.log.state.borrow();
-        let is_online = matches!(state.health, Health::Online) && log.dir_failure().is_none();
+        let is_online = state.writer.is_online() && log.dir_failure().is_none();
         let has_task =
             self.activity == Activity::Repair || state.core.config().compaction.is_some();
         let is_wanted = has_task && !log.shard.closed.get();

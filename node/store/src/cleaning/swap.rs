@@ -41,12 +41,12 @@ impl Pass<'_> {
         // A replay writes by segment name and position: it would overwrite the cleaned segment.
         log.log_dir().drop_old_journal().await?;
         log.committer().journal.release_below(log, offsets.end, || self.check().is_ok()).await?;
-        if log.state.borrow().writer.base == offsets.end {
+        if log.state.borrow().writer.cursor().segment == offsets.end {
             // Otherwise the next start would append to the cleaned segment.
             let _step = self.step().await?;
             log.make_active().await?;
         }
-        if log.state.borrow().page_cache.is_used {
+        if log.state.borrow().writer.is_cached() {
             let _step = self.step().await?;
             log.flush_ended().await?; // The name of the next segment may wait for its flush.
         }
@@ -69,7 +69,10 @@ impl Pass<'_> {
         if !log.state.borrow().core.has_spans(group) {
             return Err(Stop::Outdated);
         }
-        assert!(offsets.end <= log.state.borrow().writer.base, "only sealed segments are replaced");
+        assert!(
+            offsets.end <= log.state.borrow().writer.cursor().segment,
+            "only sealed segments are replaced"
+        );
         to_swap(cleaned[0]).await?;
         if let Err(error) = finish_swap(log, &old, cleaned).await {
             log.fail(&error);
@@ -85,7 +88,7 @@ impl Pass<'_> {
 fn begin_swap(log: &Inner, end: Offset, mapped: Offset) {
     let mut state = log.state.borrow_mut();
     state.cleaning.swapped_below = state.cleaning.swapped_below.max(mapped);
-    let written = end.min(state.ends.written());
+    let written = end.min(state.writer.ends().written());
     while state.tail.drop_oldest(written).is_some() {}
     let memory = state.tail.memory();
     drop(state);

@@ -89,7 +89,7 @@ pub(super) async fn store(log: &Inner) -> Result<(), StorageError> {
         return Ok(());
     }
     let _storing = log.tasks.begin(Activity::Tombstones).await;
-    log.state.borrow().must_go_on()?;
+    log.state.borrow().must_be_open()?;
     let current = log.state.borrow().cleaning.tombstones.current;
     write_file(&log.path(), names::TOMBSTONE_STATE, encode(current)).await?;
     log.state.borrow_mut().cleaning.tombstones.stored = current;

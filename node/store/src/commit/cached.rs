@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use flowstone_log::Activity;
 use flowstone_log::routing::Route;
+use flowstone_log::writer::{Extent, WriteKind};
 use flowstone_runtime::{CachedWrite, write_cached};
 
 use super::group::Member;
@@ -18,8 +19,7 @@ use crate::tasks::Guard;
 /// A log's write that is ready for the job.
 struct Begun {
     _writing: Guard,
-    /// Its parts have gone to the job.
-    unwritten: Unwritten,
+    extent: Extent,
 }
 
 impl Committer {
@@ -53,19 +53,19 @@ impl Committer {
                 let mut written = begun.and_then(|begun| match begun {
                     Some(begun) => {
                         let result = results.next().expect("each write has a result");
-                        log.end_write(&begun.unwritten, result)
+                        log.end_write(begun.extent, WriteKind::Cached, result)
                     }
                     None => Ok(()),
                 });
                 // One write takes a limited number of runs.
-                if written.is_ok() && log.state.borrow().unwritten_bytes() > 0 {
+                if written.is_ok() && log.state.borrow().writer.unwritten_bytes() > 0 {
                     written = Box::pin(log.write()).await;
                 }
                 if let Err(error) = written {
                     log.trouble(&error);
                 }
                 log.report();
-                log.flush_behind();
+                log.flush_in_background();
                 self.end(&log, Route::PageCache, bytes);
             }
         }
@@ -75,10 +75,11 @@ impl Committer {
 /// Adds the write of the log's built runs to `writes`, if it has any.
 async fn begin(log: &Inner, writes: &mut Vec<CachedWrite>) -> Result<Option<Begun>, StorageError> {
     let writing = log.tasks.begin(Activity::Write).await;
-    assert!(log.state.borrow().page_cache.is_used, "a log keeps its way during a group");
-    let Some(mut unwritten) = log.state.borrow().next_write() else { return Ok(None) };
-    let file = log.shard.file(log, unwritten.segment, false).await?;
-    let parts = std::mem::take(&mut unwritten.parts);
-    writes.push(CachedWrite { file, parts, offset: unwritten.at });
-    Ok(Some(Begun { _writing: writing, unwritten }))
+    assert!(log.state.borrow().writer.is_cached(), "a log keeps its mode during a group");
+    let Some(Unwritten { extent, parts }) = log.state.borrow().next_write() else {
+        return Ok(None);
+    };
+    let file = log.shard.file(log, extent.segment, false).await?;
+    writes.push(CachedWrite { file, parts, offset: extent.start });
+    Ok(Some(Begun { _writing: writing, extent }))
 }

@@ -15,7 +15,7 @@ use super::{Committer, Lane};
 use crate::error::{Action, StorageError};
 use crate::gather::gather_bounded;
 use crate::journal::Piece;
-use crate::log::{Health, Inner, State};
+use crate::log::{Inner, State};
 use crate::tail::Run;
 use crate::tasks::Guard;
 use crate::waits::LastRoll;
@@ -75,7 +75,7 @@ pub(super) struct Member {
 impl Member {
     pub fn new(log: Rc<Inner>, run: Option<Run>, route: Route) -> Self {
         if run.is_none() {
-            log.state.borrow_mut().has_all();
+            log.state.borrow_mut().writer.resume_if_idle();
         }
         // The checksum is computed now, while the processor's cache still has the batches.
         let for_journal = run.as_ref().filter(|_| route == Route::Journal);
@@ -118,10 +118,10 @@ impl Committer {
         for log in logs.drain(..) {
             let may_build = {
                 let state = log.state.borrow();
-                state.group.preparation.is_none() && !state.has_early_batches()
+                state.group.preparation.is_none() && !state.writer.has_early_batches()
             };
             let run = if may_build { log.build_now() } else { None };
-            let has_more = !log.state.borrow().pending.is_empty();
+            let has_more = log.state.borrow().writer.has_queued();
             if run.is_none() && has_more {
                 members.extend(begin_preparation(&log, route));
                 continue;
@@ -137,7 +137,7 @@ impl Committer {
         let mut direct = Vec::new();
         for Member { log, run, checksum, missing } in members.drain(..) {
             match run.zip(checksum) {
-                Some((run, checksum)) if log.state.borrow().may_journal(&run) => {
+                Some((run, checksum)) if may_journal(&log, &run) => {
                     let waiting_bytes = log.disk().room.used() as u64;
                     let is_copied = self.routing.borrow().copies(run.len() as u64, waiting_bytes);
                     pieces.push(Piece { log, run, checksum, missing, is_copied });
@@ -210,8 +210,8 @@ impl Committer {
         }
         for Piece { log, run, .. } in pieces {
             let mut state = log.state.borrow_mut();
-            state.ends.submit(run.next);
-            if !state.pending.is_empty() {
+            state.writer.journal_write_begun(run.next);
+            if state.writer.has_queued() {
                 drop(state);
                 log.queue(); // The log's other waiting batches need not wait for this write.
             }
@@ -227,18 +227,15 @@ impl Committer {
         });
         if !is_durable {
             for Piece { log, .. } in pieces {
-                log.state.borrow_mut().ends.withdraw();
+                log.state.borrow_mut().writer.journal_write_failed();
             }
             return false;
         }
         let mut bytes = 0;
         for Piece { log, run, missing, .. } in pieces {
             let mut state = log.state.borrow_mut();
-            state.ends.set_journaled(run.first, run.next);
-            if *missing == Missing::Nothing {
-                state.health.has_space();
-            }
-            let unwritten_bytes = state.unwritten_bytes();
+            state.writer.journal_write_done(run.first, run.next, *missing);
+            let unwritten_bytes = state.writer.unwritten_bytes();
             drop(state);
             let is_due = self.routing.borrow().wants_write_back(run.len() as u64, unwritten_bytes);
             write_back.add(log, is_due);
@@ -293,10 +290,7 @@ impl Committer {
         state.assert_invariants();
         self.count(log, &mut state, route, if is_last { usize::MAX } else { bytes });
         let memory = state.tail.memory();
-        // A log in the page cache is flushed outside of its groups.
-        let is_flush_due =
-            state.unflushed.is_due && state.ends.is_flush_needed() && !state.page_cache.is_used;
-        let has_more = !state.pending.is_empty() || is_flush_due;
+        let has_more = state.writer.needs_group();
         drop(state);
         log.shard.count_tail(log.id, memory);
         if has_more {
@@ -379,17 +373,12 @@ async fn write_or_wait(log: Rc<Inner>, bytes: usize, overlaps: bool) -> Written 
     Written { log, bytes, is_flushed }
 }
 
+fn may_journal(log: &Inner, run: &Run) -> bool {
+    let state = log.state.borrow();
+    state.writer.may_journal(run.first, run.len()) && !state.avoids_journal()
+}
+
 /// Whether earlier batches must be written again, or flushed.
 pub(super) fn is_due(log: &Inner) -> bool {
-    let state = log.state.borrow();
-    match state.health {
-        Health::Online => {
-            // A flush for the journal can end `Health::Full` before the write that failed is repeated.
-            let submitted = state.ends.submitted();
-            (state.unwritten_bytes() > 0 && submitted < state.built_end())
-                || (state.wants_flush() && submitted < state.ends.written())
-        }
-        Health::Full => state.unwritten_bytes() > 0 || state.wants_flush(),
-        Health::Failed(_) | Health::Closed => false,
-    }
+    log.state.borrow().writer.has_work_left()
 }

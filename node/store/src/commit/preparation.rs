@@ -5,13 +5,13 @@
 use std::rc::Rc;
 
 use flowstone_log::routing::Route;
+use flowstone_log::writer::WRITE_BYTES_MAX;
 use flowstone_runtime::local::Semaphore;
 
 use super::group::{Member, is_due};
 use crate::error::StorageError;
 use crate::log::Inner;
 use crate::tail::Run;
-use crate::write::WRITE_BYTES_MAX;
 
 /// The preparations of one committer.
 pub(super) struct Preparations {
@@ -37,7 +37,7 @@ pub(super) async fn prepare(log: Rc<Inner>) {
     let Preparations { new_logs, in_page_cache, other_logs } = &committer.preparations;
     let permits = match &*log.state.borrow() {
         state if !state.is_home_durable => new_logs,
-        state if state.page_cache.is_used => in_page_cache,
+        state if state.writer.is_cached() => in_page_cache,
         _ => other_logs,
     };
     let rolling = log.note_roll();
@@ -49,14 +49,14 @@ pub(super) async fn prepare(log: Rc<Inner>) {
     committer.meter.end(began, committer.stats.borrow().bytes);
     let run = built.inspect_err(|error| log.trouble(error)).ok().flatten();
     let mut state = log.state.borrow_mut();
-    let unjournaled = if state.page_cache.is_used { Route::PageCache } else { Route::Segments };
+    let unjournaled = if state.writer.is_cached() { Route::PageCache } else { Route::Segments };
     let route =
         run.as_ref().filter(|run| run.len() <= WRITE_BYTES_MAX).map_or(unjournaled, |run| {
             let bytes = run.len() as u64;
-            committer.route_of(&state, bytes, state.unwritten_bytes() - bytes)
+            committer.route_of(&state, bytes, state.writer.unwritten_bytes() - bytes)
         });
     if run.is_none() {
-        state.has_all();
+        state.writer.resume_if_idle();
     }
     drop(state);
     if run.is_none() && !is_due(&log) {
@@ -72,18 +72,18 @@ pub(super) async fn prepare(log: Rc<Inner>) {
 /// Builds the batches that the journal has got early. Returns a run that it has not got, if that comes first.
 async fn build_behind_early_batches(log: &Rc<Inner>) -> Result<Option<Run>, StorageError> {
     let build = async || match log.build().await {
-        Err(StorageError::DiskFull(_)) if log.state.borrow().has_early_batches() => {
+        Err(StorageError::DiskFull(_)) if log.state.borrow().writer.has_early_batches() => {
             Box::pin(log.log_dir().with_reserve(async || log.build().await)).await
         }
         built => built,
     };
     while let Some(run) = build().await? {
         let mut state = log.state.borrow_mut();
-        if run.next > state.ends.submitted() {
+        if !state.writer.is_submitted(run.next) {
             return Ok(Some(run));
         }
         log.committer().count(log, &mut state, Route::Journal, run.len());
-        let has_more = state.has_early_batches();
+        let has_more = state.writer.has_early_batches();
         drop(state);
         log.disk().write_back.add(log, false);
         log.tasks.notify(); // The journal may wait for their flush.

@@ -25,8 +25,8 @@ impl Journal {
     /// Returns once a replay brings nothing of this log back. All that it has journaled is flushed, and it has no commits.
     pub async fn cut(self: &Rc<Self>, log: &Inner) -> Result<(), StorageError> {
         assert!(log.is_suspended(), "a log has no commits during its cut");
-        let journaled = log.state.borrow().ends.journaled();
-        let flushed = log.state.borrow().ends.flushed();
+        let journaled = log.state.borrow().writer.ends().journaled();
+        let flushed = log.state.borrow().writer.ends().flushed();
         assert!(journaled <= flushed, "journaled records are flushed before their cut");
         self.mark(log, Mark::Cut).await;
         self.books.borrow_mut().records_cut(now());
@@ -68,7 +68,7 @@ impl Journal {
         let is_wanted = || {
             let is_late = log.shard.closed.get()
                 && now() >= closing.get_or_insert_with(now).after(CLOSE_PATIENCE);
-            !is_late && log.state.borrow().goes_on()
+            !is_late && log.state.borrow().writer.is_open()
         };
         self.release_while(log.id, ALL, is_wanted).await
     }

@@ -10,7 +10,7 @@ use flowstone_types::PartitionId;
 
 use super::{Journal, begin, passes};
 use crate::keep::keep_of;
-use crate::log::{Health, Inner};
+use crate::log::{Inner, LogState};
 
 /// How long until logs that could not be flushed are tried again.
 pub(super) const EMPTY_RETRY: Duration = Duration::from_secs(1);
@@ -35,7 +35,8 @@ impl Journal {
     /// start replays. Otherwise the journal file could never be reused for the other logs. Returns
     /// `false` if that is not possible now.
     async fn set_aside(&self, at: usize, logs: &[Rc<Inner>]) -> bool {
-        let is_offline = |log: &Rc<Inner>| matches!(log.state.borrow().health, Health::Failed(_));
+        let is_offline =
+            |log: &Rc<Inner>| matches!(log.state.borrow().writer.status(), LogState::Failed(_));
         if self.dir.failure().is_some() || !logs.iter().all(is_offline) {
             return false;
         }
@@ -50,7 +51,7 @@ impl Journal {
             return false;
         }
         for log in logs {
-            if let Health::Failed(cause) = &log.state.borrow().health {
+            if let LogState::Failed(cause) = log.state.borrow().writer.status() {
                 self.dir.keeps_for_next_start(name(log), cause);
             }
         }

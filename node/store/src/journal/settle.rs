@@ -46,7 +46,7 @@ impl Journal {
                 && bytes < STEP_BYTES
                 && let Some((log, end)) = logs.next()
             {
-                bytes += log.state.borrow().unwritten_bytes();
+                bytes += log.state.borrow().writer.unwritten_bytes();
                 step.push((log, end));
             }
             begun += step.len();
@@ -85,12 +85,12 @@ impl Journal {
 
 fn is_settled(log: &Inner, end: Offset) -> bool {
     let state = log.state.borrow();
-    state.ends.flushed() >= left_of(end, &state)
+    state.writer.ends().flushed() >= left_of(end, &state)
 }
 
 /// How much of the records below `end` the log still has in the journal. It may have been truncated meanwhile.
 fn left_of(end: Offset, state: &State) -> Offset {
-    end.min(state.ends.journaled())
+    end.min(state.writer.ends().journaled())
 }
 
 /// Returns the log if it has failed.
@@ -98,7 +98,7 @@ async fn settle_in_turn(log: Rc<Inner>, end: Offset) -> Option<Rc<Inner>> {
     if is_settled(&log, end) {
         return None;
     }
-    let bytes = log.state.borrow().unwritten_bytes() as usize;
+    let bytes = log.state.borrow().writer.unwritten_bytes() as usize;
     let turn = log.log_dir().drive().turn(Class::Flush, bytes).await;
     let settled = turn.run(log.clone().settle(|state| left_of(end, state))).await;
     settled.is_err().then_some(log)

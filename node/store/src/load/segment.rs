@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use flowstone_log::writer::WRITE_BYTES_MAX;
 use flowstone_log::{
     Active, End, FileKind, OffsetIndex, Scanner, TimeIndex, TransactionIndex, names, recovery,
 };
@@ -15,7 +16,6 @@ use crate::error::{Action, StorageError};
 use crate::scan::SegmentScan;
 use crate::shortened::indexed_end;
 use crate::transactions;
-use crate::write::WRITE_BYTES_MAX;
 
 /// A segment up to this size is read whole rather than by its indexes: one read instead of three.
 const READ_WHOLE_BYTES: u64 = 128 << 10;

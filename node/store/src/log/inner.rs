@@ -6,18 +6,20 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use flowstone_log::{Activity, Durability, FileKind, names};
+use flowstone_log::writer::QueuedBatch;
+use flowstone_log::{Activity, FileKind, names};
 use flowstone_runtime::local::Semaphore;
 use flowstone_types::{Offset, PartitionId};
 
-use super::{Health, Pending, State, Watcher};
+use super::{LogState, State, Watcher};
 use crate::commit::Committer;
 use crate::dir::LogDir;
 use crate::disk::Disk;
 use crate::error::StorageError;
 use crate::read::DamageLines;
+use crate::room::Room;
 use crate::store::Shard;
-use crate::tail::Waiting;
+use crate::tail::copy_if_commit_is_slow;
 use crate::tasks::Tasks;
 use crate::traffic::LogTraffic;
 
@@ -86,7 +88,7 @@ impl Inner {
             return;
         }
         self.state.borrow().assert_invariants();
-        self.state.borrow_mut().has_all();
+        self.state.borrow_mut().writer.resume_if_idle();
         self.report();
         self.store_sealed();
         self.queue();
@@ -95,7 +97,7 @@ impl Inner {
 
     /// Makes the committer try again later, if the log waits for disk space.
     pub fn retry_if_full(self: &Rc<Self>, state: &mut State) {
-        if matches!(state.health, Health::Full)
+        if matches!(state.writer.status(), LogState::Full)
             && !std::mem::replace(&mut state.group.is_queued, true)
         {
             self.committer().retry(self.clone());
@@ -117,35 +119,38 @@ impl Inner {
     }
 
     /// Queues a batch, whose offsets are assigned, for the next group.
-    pub fn enqueue(&self, state: &mut State, batch: Waiting) {
+    pub fn enqueue(&self, state: &mut State, mut batch: QueuedBatch) {
         assert!(!state.truncations.is_cutting(), "a log takes no batch during a truncation");
-        let base = batch.base;
-        let records = batch.last.0 - batch.base.0 + 1;
         self.count_traffic(LogTraffic { operations: 1, bytes: batch.bytes.len() as u64 });
         state.room_waiting += batch.bytes.len();
         self.room(state).take(batch.bytes.len());
-        state.pending.push_back(Pending::Batch(batch.behind(self.committer().running_since())));
+        copy_if_commit_is_slow(&mut batch, self.committer().running_since());
+        state.writer.append(batch);
         state.touched = true;
-        state.unflushed.records += records;
-        let config = state.core.config();
-        if config.durability != Durability::Flushed
-            && state.unflushed.records >= config.flush_messages
-        {
-            state.unflushed.last_barrier = Some(base);
-            state.unflushed.barrier.get_or_insert(base);
-        }
-        let durable = state.durable_now();
-        state.ends.raise_durable(durable);
+    }
+
+    /// The limit on waiting bytes in which this log counts. Logs in the page cache have their own,
+    /// so that flushed logs on a stalled drive do not stop them.
+    pub fn room(&self, state: &State) -> &Room {
+        let disk = self.disk();
+        if state.writer.is_cached() { &disk.cached_room } else { &disk.room }
+    }
+
+    /// Takes all of the log's bytes out of that limit, so that they do not block other logs.
+    pub fn release_room(&self, state: &mut State) {
+        let waiting = std::mem::take(&mut state.room_waiting);
+        let in_flight = std::mem::take(&mut state.room_in_flight);
+        self.room(state).give(waiting + in_flight);
     }
 
     /// Puts the log in its committer's queue, if it may join a group.
     pub fn queue(self: &Rc<Self>) {
         self.mark_changed();
         let mut state = self.state.borrow_mut();
-        if state.core.config().durability == Durability::Memory {
+        if state.writer.acknowledges_from_memory() {
             self.committer().report_soon(self, &mut state.group);
         }
-        if !state.group.is_queued && matches!(state.health, Health::Online) {
+        if !state.group.is_queued && state.writer.is_online() {
             self.committer().queue(self, &mut state);
         }
     }
@@ -166,15 +171,13 @@ impl Inner {
             // A write of another log or shard has failed in this log directory.
             self.go_offline(&error);
         }
-        let mut state = self.state.borrow_mut();
-        if !state.goes_on() || self.is_suspended() {
+        if self.is_suspended() {
             return;
         }
-        let durable = state.durable_now();
-        state.ends.raise_durable(durable);
-        let Some(durable) = state.ends.report() else { return };
-        drop(state);
-        self.watcher.durable(durable);
+        let durable = self.state.borrow_mut().writer.acknowledge();
+        if let Some(durable) = durable {
+            self.watcher.durable(durable);
+        }
     }
 
     /// Takes the log offline. If `error` is a failed write or flush, the whole log directory goes
@@ -188,24 +191,16 @@ impl Inner {
     /// that were not durable are dropped.
     pub fn go_offline(&self, error: &StorageError) {
         let mut state = self.state.borrow_mut();
-        if !state.goes_on() {
+        if !state.writer.is_open() {
             return;
         }
         if self.dir_failure().is_none() {
             tracing::error!(log = %self.path().display(), %error, "the partition is offline until the next start");
         }
-        let durable = state.stable().max(match state.core.config().durability {
-            Durability::Flushed => Offset::ZERO,
-            Durability::Written | Durability::Memory => state.ends.written(),
-        });
-        state.ends.fail(durable);
-        state.tail.truncate(durable);
-        state.pending.clear();
-        let unwritten = state.give_up_built();
-        state.health = Health::Failed(error.clone());
-        let waiting =
-            std::mem::take(&mut state.room_waiting) + std::mem::take(&mut state.room_in_flight);
-        self.room(&state).give(waiting);
+        let kept = state.writer.fail(error.clone());
+        state.tail.truncate(kept);
+        let unwritten = state.writer.drop_unwritten();
+        self.release_room(&mut state);
         drop(state);
         self.shard.unwritten.set(self.shard.unwritten.get().saturating_sub(unwritten));
         self.watcher.failed(error);
@@ -217,13 +212,17 @@ impl Inner {
     /// offsets.
     pub fn note(&self) {
         let state = self.state.borrow();
-        if matches!(state.health, Health::Closed)
+        if matches!(state.writer.status(), LogState::Closed)
             || self.is_suspended()
             || state.truncations.has_failed()
         {
             return;
         }
-        self.note_offsets(state.ends.flushed(), state.stored_start(), state.high_watermark());
+        self.note_offsets(
+            state.writer.ends().flushed(),
+            state.stored_start(),
+            state.high_watermark(),
+        );
     }
 
     /// Notes these offsets: the recovery point, the log's start, the high watermark.

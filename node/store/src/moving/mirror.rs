@@ -60,13 +60,13 @@ pub(super) enum Pace {
 impl State {
     /// The segments that the writer has reached, by their bases.
     fn originals(&self) -> BTreeMap<Offset, Original> {
-        let writer = self.writer;
+        let cursor = self.writer.cursor();
         let mut originals = BTreeMap::new();
         let written =
-            Original { bytes: writer.position, end: self.ends.written(), is_stored: false };
-        originals.insert(writer.base, written);
-        let mut end = writer.base;
-        for segment in self.core.sealed().iter().rev().filter(|it| it.base < writer.base) {
+            Original { bytes: cursor.written, end: self.writer.ends().written(), is_stored: false };
+        originals.insert(cursor.segment, written);
+        let mut end = cursor.segment;
+        for segment in self.core.sealed().iter().rev().filter(|it| it.base < cursor.segment) {
             let is_stored = !self.sealing.contains_key(&segment.base);
             originals.insert(segment.base, Original { bytes: segment.bytes, end, is_stored });
             end = segment.base;

@@ -26,7 +26,7 @@ use tracing::{error, info};
 
 use crate::error::StorageError;
 use crate::hand_over::Departure;
-use crate::log::{Health, Inner, Log, State};
+use crate::log::{Inner, Log, LogState, State};
 use crate::store::Store;
 use futures::{discard_futures, make_future};
 use mirror::Mirror;
@@ -158,7 +158,7 @@ fn begin_move(log: &Rc<Inner>, to: usize) -> Result<(), MoveError> {
         return Err(error.into());
     }
     let mut state = log.state.borrow_mut();
-    state.must_go_on()?;
+    state.must_be_open()?;
     if let Some(moving) = &mut state.moving {
         moving.to = to;
         drop(state);
@@ -184,7 +184,7 @@ fn with_move<T>(log: &Inner, change: impl FnOnce(&mut Moving) -> T) -> T {
 /// Whether the log is still to move to `to`.
 fn is_bound_for(log: &Inner, state: &State, to: usize) -> bool {
     let is_wanted = state.moving.as_ref().is_some_and(|moving| moving.to == to);
-    is_wanted && state.goes_on() && !log.shard.closed.get()
+    is_wanted && state.writer.is_open() && !log.shard.closed.get()
 }
 
 /// The same as an error: [`StorageError::Closed`] ends a move that nobody wants any more.
@@ -214,7 +214,7 @@ async fn run_moves(log: &Rc<Inner>) {
             }
         }
         // The next start goes on with a move that a stop or a failure of the log has ended.
-        let is_failed = matches!(log.state.borrow().health, Health::Failed(_));
+        let is_failed = matches!(log.state.borrow().writer.status(), LogState::Failed(_));
         if outcome.is_err()
             && !is_failed
             && !log.shard.closed.get()

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_log::Activity;
-use flowstone_runtime::{deadline, fs, now};
+use flowstone_runtime::{deadline, fs, now, turn_began};
 use flowstone_types::millis;
 use tracing::{info, warn};
 
@@ -21,7 +21,7 @@ use super::mirror::{Mirror, Pace};
 use super::{Round, in_dir, must_be_bound_for};
 use crate::dir::Claim;
 use crate::error::{Action, StorageError};
-use crate::log::{Health, Inner};
+use crate::log::{Inner, LogState};
 
 /// How long the log waits for the copy to be ready. Then it goes on where it is, and the switch is tried later.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -42,7 +42,7 @@ pub(super) async fn switch(
     let outcome = switch_claimed(log, to, name, mirror).await;
     let left = if log.dir() == to { from } else { to };
     // The next start may complete a switch that has failed.
-    if !matches!(log.state.borrow().health, Health::Failed(_)) {
+    if !matches!(log.state.borrow().writer.status(), LogState::Failed(_)) {
         dirs[left].forget_offsets(&log.topic, index);
     }
     dirs[left].release(&log.topic, index);
@@ -68,7 +68,7 @@ async fn switch_claimed(
     let pause =
         async { [tasks.begin(Activity::Suspend).await, tasks.begin(Activity::Exclusive).await] };
     let pause = deadline(until, pause).await;
-    if pause.is_some() && log.state.borrow().unwritten_bytes() > 0 {
+    if pause.is_some() && log.state.borrow().writer.unwritten_bytes() > 0 {
         drop(pause); // A full disk has refused a write.
         log.resume();
         log.write().await.inspect_err(|error| log.trouble(error))?;
@@ -80,7 +80,7 @@ async fn switch_claimed(
         let dir = &log.shard.config.dirs[to];
         {
             let state = log.state.borrow();
-            let (end, start) = (state.ends.written(), state.stored_start());
+            let (end, start) = (state.writer.ends().written(), state.stored_start());
             dir.note(&log.topic, log.partition.index, end, start, state.high_watermark());
         }
         dir.checkpoint().await
@@ -161,13 +161,11 @@ fn go_on_in(log: &Rc<Inner>, to: usize, path: &Path) {
     log.committer().forget(log);
     log.disk().write_back.forget(log);
     log.shard.files.borrow_mut().forget(|(id, _)| *id == log.id);
-    let (waiting, written) = {
+    let waiting = {
         let mut state = log.state.borrow_mut();
-        assert_eq!(state.unwritten_bytes(), 0, "the copy has all that was built");
-        state.writer.allocated = state.writer.position;
+        state.writer.moved(turn_began());
         state.touched = true; // The copy lacks the indexes of the active segment.
-        state.page_cache.moved();
-        (state.room_waiting, state.ends.written())
+        state.room_waiting
     };
     let before = log.room(&log.state.borrow());
     log.dir.set(to);
@@ -175,5 +173,4 @@ fn go_on_in(log: &Rc<Inner>, to: usize, path: &Path) {
     log.path.replace(path.into());
     log.room(&log.state.borrow()).take(waiting);
     before.give(waiting);
-    log.flushed(written);
 }

@@ -125,7 +125,7 @@ impl<S: Sources> Repair<'_, S> {
         };
         let copied = copied.await;
         if copied.is_err()
-            && log.state.borrow().goes_on()
+            && log.state.borrow().writer.is_open()
             && let Err(error) = discard(&path).await
         {
             log.shard.fail_dir(log.dir(), &error);

@@ -32,7 +32,7 @@ impl<S: Sources> Repair<'_, S> {
         let compacted_below = attempt.copy.compacted_below;
         if attempt.scope == Scope::Log {
             // The copy may lack values that later records have replaced.
-            self.replicated(|state| state.ends.durable() >= compacted_below).await?;
+            self.replicated(|state| state.writer.ends().durable() >= compacted_below).await?;
         }
         let spans = self.drop_expired(pass, spans, &mut attempt).await?;
         let offsets = spans[0].segment.base..spans[spans.len() - 1].end;

@@ -85,8 +85,8 @@ pub(super) async fn remove_all(
     // What is left on the way ends at or behind this offset, or has no segment.
     let (start, holding, has_remote_part) = {
         let state = log.state.borrow();
-        let start = state.core.start().min(state.ends.flushed());
-        let first = state.core.local_start().min(state.ends.flushed());
+        let start = state.core.start().min(state.writer.ends().flushed());
+        let first = state.core.local_start().min(state.writer.ends().flushed());
         (start, state.core.locate(first).base, state.core.has_remote_part())
     };
     let start = gap_before(log, start).await.unwrap_or(start);

@@ -17,13 +17,14 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use flowstone_log::{Activity, Ends, ProducerState, RemotePart};
+use flowstone_log::writer::Cursor;
+use flowstone_log::{Activity, ProducerState, RemotePart};
 use flowstone_runtime::local::{Sender, oneshot};
 use flowstone_runtime::{sleep, spawn, wall_clock};
 use flowstone_types::{LeaderEpoch, Offset};
 
 use crate::error::StorageError;
-use crate::log::{Inner, Log, Pending, State, Unflushed, Writer};
+use crate::log::{Inner, Log};
 use crate::tail::Tail;
 use crate::tasks::Guard;
 
@@ -160,7 +161,7 @@ async fn perform_all(log: Rc<Inner>, suspended: impl Future<Output = Guard>) {
 async fn perform(log: &Rc<Inner>, aim: Aim) -> Result<(), StorageError> {
     let (start, first, end) = {
         let mut state = log.state.borrow_mut();
-        state.must_go_on()?;
+        state.must_be_open()?;
         let (start, end) = (state.core.start(), state.core.end());
         if let Aim::Below(to) = aim
             && to >= end
@@ -201,17 +202,7 @@ async fn perform(log: &Rc<Inner>, aim: Aim) -> Result<(), StorageError> {
 async fn take_alone(log: &Rc<Inner>, to: Offset) -> Result<Guard, StorageError> {
     log.state.borrow_mut().outdate_copy(to);
     drop_waiting(log, to);
-    insist(log, async || {
-        while log.build().await?.is_some() {}
-        log.write().await?;
-        let needs_flush = log.state.borrow().ends.is_flush_needed();
-        if needs_flush {
-            log.flush().await?;
-        }
-        log.flush_ended().await?;
-        log.remove_marker().await
-    })
-    .await?;
+    insist(log, async || log.bring_to_stable_storage().await).await?;
     let written = {
         let mut state = log.state.borrow_mut();
         state.group.bytes = 0;
@@ -219,23 +210,18 @@ async fn take_alone(log: &Rc<Inner>, to: Offset) -> Result<Guard, StorageError> 
     };
     log.room(&log.state.borrow()).give(written);
     // A log that has failed skips its writes, so the journal may have the only copy of its records.
-    log.state.borrow().must_go_on()?;
+    log.state.borrow().must_be_open()?;
     log.committer().journal.cut(log).await?;
     let exclusive = log.tasks.begin(Activity::Exclusive).await;
     let state = log.state.borrow();
-    state.must_go_on()?;
-    assert_eq!(state.unwritten_bytes(), 0, "what stays is in its segment");
-    assert!(!state.ends.is_flush_needed(), "what stays is flushed");
+    state.must_be_open()?;
+    assert_eq!(state.writer.step_to_stable_storage(), None, "what stays is flushed");
     Ok(exclusive)
 }
 
 fn drop_waiting(log: &Inner, to: Offset) {
     let mut state = log.state.borrow_mut();
-    let to = to.max(state.ends.submitted()); // What the journal has is flushed before its cut.
-    let goes = |pending: &Pending| matches!(pending, Pending::Batch(batch) if batch.last >= to);
-    let Some(from) = state.pending.iter().position(goes) else { return };
-    let bytes = |pending: Pending| pending.batch().map_or(0, |batch| batch.bytes.len());
-    let dropped: usize = state.pending.drain(from..).map(bytes).sum();
+    let dropped = state.writer.drop_queued(to);
     let dropped = dropped.min(state.room_waiting); // On a full disk they are in no room.
     state.room_waiting -= dropped;
     log.room(&state).give(dropped);
@@ -250,7 +236,7 @@ pub async fn insist<T>(
     loop {
         match log.log_dir().with_reserve(&step).await {
             Err(error) if error.may_pass() && !log.shard.closed.get() => {
-                log.state.borrow().must_go_on()?;
+                log.state.borrow().must_be_open()?;
                 if !std::mem::replace(&mut is_told, true) {
                     tracing::warn!(log = %log.path().display(), %error, "a truncation or compaction of the log cannot be finished yet: this is tried again twice a second");
                 }
@@ -271,7 +257,7 @@ async fn end_at(log: &Rc<Inner>, to: Offset) -> Result<(), StorageError> {
     }
     let base = insist(log, async || files::cut_to(log, &rest, to).await).await?;
     let mut state = log.state.borrow_mut();
-    state.must_go_on()?;
+    state.must_be_open()?;
     let segment = rest.active.base;
     log.shard.forget_segments(log.id, segment);
     state.sealing.retain(|base, _| *base < segment);
@@ -281,19 +267,19 @@ async fn end_at(log: &Rc<Inner>, to: Offset) -> Result<(), StorageError> {
     // An epoch of which only the batch that held `to` was here goes with it.
     state.core.epochs.truncate_from_end(rest.end);
     state.core.epochs.mark_dirty(); // A segment that ended was to store them, and perhaps goes unstored.
-    state.writer = Writer::at(segment, bytes, is_made);
+    let mut cursor = Cursor::at(segment, bytes, is_made);
     if base != segment {
         let sealed = state.core.begin_segment(wall_clock());
         state.sealing.extend(sealed.map(|sealed| (sealed.segment.base, Rc::new(sealed))));
-        state.writer = Writer::at(base, 0, true);
+        cursor = Cursor::at(base, 0, true);
     }
     if !state.sealing.is_empty() {
         state.core.epochs.mark_dirty(); // With those segments, older ones are stored.
     }
     state.tail.end_at(to);
-    state.ends.truncate(to);
+    state.writer.truncated(to, cursor);
     state.high_watermark = state.high_watermark.map(|committed| committed.min(to));
-    state.is_truncated();
+    state.touched = true;
     let memory = state.tail.memory();
     log.count_indexes(&mut state);
     drop(state);
@@ -310,27 +296,17 @@ async fn begin_anew(
     assert!(log.tasks.has(Activity::Exclusive), "no other task uses the files of a truncation");
     insist(log, async || files::remove_all(log, base, log_start, history.as_deref()).await).await?;
     let mut state = log.state.borrow_mut();
-    state.must_go_on()?;
+    state.must_be_open()?;
     match history.map(|it| *it) {
         Some((part, producers)) => state.core.start_behind(part, producers, wall_clock()),
         None => state.core.start_at(base, log_start, wall_clock()),
     }
     state.sealing.clear();
     state.unretired.clear();
-    state.writer = Writer::at(base, 0, true);
     state.tail = Tail::default();
-    state.ends = Ends::at(base);
+    state.writer.emptied(base);
     state.high_watermark = state.high_watermark.map(|_| base);
-    state.is_truncated();
+    state.touched = true;
     log.count_indexes(&mut state);
     Ok(())
-}
-
-impl State {
-    /// Nothing waits for its write or its flush, and the files are not those of a clean shutdown.
-    fn is_truncated(&mut self) {
-        assert!(self.pending.is_empty(), "what waited was written or dropped");
-        self.unflushed = Unflushed::default();
-        self.touched = true;
-    }
 }

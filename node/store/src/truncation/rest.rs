@@ -38,9 +38,9 @@ pub(super) async fn find(log: &Rc<Inner>, to: Offset) -> Result<Rest, StorageErr
     let (base, bytes, is_made) = {
         let state = log.state.borrow();
         let located = state.core.locate(to);
-        let is_written = located.base == state.writer.base;
-        let bytes = if is_written { state.writer.position } else { located.bytes };
-        (located.base, bytes, !is_written || state.writer.created)
+        let is_written = located.base == state.writer.cursor().segment;
+        let bytes = if is_written { state.writer.cursor().written } else { located.bytes };
+        (located.base, bytes, !is_written || state.writer.cursor().has_file)
     };
     let (active, end) = below(log, base, bytes, to).await?;
     let mut producers = log.state.borrow().core.producers.clone();
@@ -167,8 +167,9 @@ pub(crate) async fn producers_at(log: &Inner, at: Offset) -> Result<ProducerStat
     let (segments, start) = {
         let state = log.state.borrow();
         let sealed = state.core.sealed().iter().map(|segment| (segment.base, segment.bytes));
-        let mut segments: Vec<_> = sealed.take_while(|s| s.0 < state.writer.base).collect();
-        segments.push((state.writer.base, state.writer.position));
+        let mut segments: Vec<_> =
+            sealed.take_while(|s| s.0 < state.writer.cursor().segment).collect();
+        segments.push((state.writer.cursor().segment, state.writer.cursor().written));
         segments.retain(|(_, bytes)| *bytes > 0);
         (segments, state.core.local_start())
     };

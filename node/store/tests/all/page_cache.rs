@@ -5,11 +5,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::common::*;
-use flowstone_log::names;
+use flowstone_batch::{BatchBuilder, ControlType, EndTxnMarker};
+use flowstone_log::{Marker, names};
 use flowstone_runtime::sim::{Control, DiskFaults, DiskOperation, MachineId, World};
 use flowstone_runtime::{deadline, now, sleep, wall_clock};
 use flowstone_store::{Durability, Log, LogConfig};
-use flowstone_types::Offset;
+use flowstone_types::{LeaderEpoch, Offset, ProducerId, Timestamp};
 
 const DATA: &str = "/data";
 const STALL: Duration = Duration::from_mins(1);
@@ -102,6 +103,60 @@ fn a_power_cut_leaves_a_prefix_with_all_flushed_batches() {
     for seed in 0..40 {
         let next_mode = [Durability::Written, Durability::Flushed][seed as usize % 2];
         assert!(end_after(seed, Control::power_loss, next_mode) >= 20);
+    }
+}
+
+/// Appends a transaction marker at offset 5, as a leader or as a follower does.
+fn append_marker(log: &Log, is_leader: bool) {
+    let producer = ProducerId(7);
+    let epoch = log.latest_epoch().unwrap();
+    if is_leader {
+        let marker = Marker {
+            producer,
+            epoch: 1,
+            coordinator_epoch: 0,
+            is_commit: false,
+            bumps_epoch: true,
+        };
+        log.append_marker(&marker, epoch, wall_clock()).unwrap();
+        return;
+    }
+    let mut batch = BatchBuilder::new(Offset(5)).producer(producer, 1, -1).transactional();
+    let value = EndTxnMarker { coordinator_epoch: 0 }.value();
+    batch.push_control(Timestamp(5), ControlType::Abort, &value);
+    let mut bytes = batch.build().to_vec();
+    flowstone_batch::stamp(&mut bytes, Offset(5), epoch);
+    log.append_as_follower(bytes.into(), LeaderEpoch(i32::MAX), wall_clock()).unwrap();
+}
+
+#[test]
+fn a_transaction_marker_is_acknowledged_only_when_a_power_cut_keeps_it() {
+    for seed in 0..16 {
+        let durability = [Durability::Written, Durability::Memory][seed as usize % 2];
+        let world = World::new(seed);
+        let machine = world.machine("node");
+        let control = world.control();
+        live_on(&world, machine, move || {
+            let control = control.clone();
+            async move {
+                let (_, store) = store_in(Path::new(DATA)).await;
+                let opened = open(&store, config(durability)).await;
+                write(&opened, 5).await;
+                sleep(SECOND).await;
+                stall_flushes(&control, machine);
+                append_marker(&opened.0, seed < 8);
+                sleep(SECOND).await;
+                assert_eq!(opened.0.durable_end(), Offset(5), "seed {seed}");
+                opened.1.until_durable(6).await;
+            }
+        });
+        world.power_loss(machine);
+        world.set_disk_faults(machine, DiskFaults::default());
+        live_on(&world, machine, move || async move {
+            let (_, store) = store_in(Path::new(DATA)).await;
+            let (log, _) = open(&store, config(durability)).await;
+            assert_eq!(log.log_end(), Offset(6), "seed {seed}");
+        });
     }
 }
 

@@ -30,7 +30,7 @@ pub enum Mark {
 }
 
 /// What was not on stable storage yet when an entry was written. A replay creates it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Missing {
     /// The segment's file was there.
     Nothing,

@@ -6,8 +6,8 @@ use std::hash::{BuildHasher, RandomState};
 use flowstone_types::Uuid;
 
 use super::*;
-use crate::Ends;
 use crate::journal::{Entry, Frame, Missing, Next, Walk};
+use crate::writer::Ends;
 
 /// The logs of each append.
 const GROUPS: [&[u64]; 4] = [&[0], &[0, 1], &[0], &[1]];
