@@ -7,8 +7,7 @@
 //! Batches are appended to the last run in place, if its buffer has room, and no write has its last page.
 //! A log whose small batches fill their buffers quickly gets larger ones, so that few bytes are copied twice.
 //!
-//! A batch is copied into its run, and not received there. The copy leaves it in the processor's cache. Without the copy, the
-//! checksum would read it from memory, which costs as much.
+//! A batch is copied into its run, and not received there, because direct I/O needs aligned pages.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

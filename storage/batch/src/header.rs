@@ -197,6 +197,15 @@ pub struct BatchHeader {
 }
 
 impl BatchHeader {
+    /// The CRC of the checked batch at the start of `bytes`, and the range that this CRC covers.
+    /// That range ends with the batch.
+    #[inline]
+    pub fn stored_crc(bytes: &[u8]) -> (u32, core::ops::Range<usize>) {
+        let raw = bytes.first_chunk().expect("a checked batch has its header");
+        let len = LOG_OVERHEAD + u32::from_be_bytes(field(raw, at::LENGTH)) as usize;
+        (u32::from_be_bytes(field(raw, at::CRC)), at::ATTRIBUTES..len)
+    }
+
     /// Reads the header at the start of `bytes`, which need not hold the whole batch. Fails for
     /// fewer than 61 bytes, another format than v2, and a length that does not cover the header.
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {

@@ -19,6 +19,7 @@ use core::ops::Range;
 use flowstone_types::{Offset, PartitionId, Uuid};
 
 pub mod books;
+mod checksum;
 mod first;
 mod marks;
 pub mod size;
@@ -26,6 +27,7 @@ pub mod size;
 mod tests;
 mod walk;
 
+pub use checksum::{checksum, checksum_of_batches};
 pub use marks::{MARK_BYTES, MARKS_MAX, Mark, Missing, mark_frame, seal_marked_frame};
 pub use walk::{Contents, Next, Walk};
 
@@ -121,11 +123,6 @@ pub fn seal_frame(heads: &mut [u8], len: usize, stamp: Stamp, entries: u32) {
     heads[44..48].copy_from_slice(&entries.to_be_bytes());
     let checksum = checksum(&heads[COVERED_FROM..]);
     heads[CHECKSUM_AT..COVERED_FROM].copy_from_slice(&checksum.to_be_bytes());
-}
-
-/// The checksum of an entry's bytes, and of heads.
-pub fn checksum(bytes: &[u8]) -> u32 {
-    crc_fast::crc32_iscsi(bytes)
 }
 
 /// How long the frame is that begins with these bytes; `None` where none begins.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use flowstone_log::Activity;
 use flowstone_log::groups::SegmentsGroup;
-use flowstone_log::journal::{Missing, checksum};
+use flowstone_log::journal::{Missing, checksum_of_batches};
 use flowstone_log::routing::Route;
 use flowstone_runtime::local::Permit;
 use flowstone_runtime::{spawn, turn_began};
@@ -65,22 +65,17 @@ pub(super) struct Member {
     pub log: Rc<Inner>,
     /// The log's new batches. `None` if only earlier batches may need a write or a flush.
     pub run: Option<Run>,
-    /// The checksum of those batches, if the group is for the journal.
-    checksum: Option<u32>,
     /// The log's files that do not exist yet. If any are missing, `run` is only a copy for the
     /// journal: see `early.rs`.
     missing: Missing,
 }
 
 impl Member {
-    pub fn new(log: Rc<Inner>, run: Option<Run>, route: Route) -> Self {
+    pub fn new(log: Rc<Inner>, run: Option<Run>) -> Self {
         if run.is_none() {
             log.state.borrow_mut().writer.resume_if_idle();
         }
-        // The checksum is computed now, while the processor's cache still has the batches.
-        let for_journal = run.as_ref().filter(|_| route == Route::Journal);
-        let checksum = for_journal.map(|run| checksum(run.batches()));
-        Self { log, run, checksum, missing: Missing::Nothing }
+        Self { log, run, missing: Missing::Nothing }
     }
 }
 
@@ -126,7 +121,7 @@ impl Committer {
                 members.extend(begin_preparation(&log, route));
                 continue;
             }
-            members.push(Member::new(log, run, route));
+            members.push(Member::new(log, run));
         }
     }
 
@@ -135,15 +130,16 @@ impl Committer {
     pub(super) async fn through_journal(&self, lane: &mut Lane, files_at_once: usize) {
         let Lane { members, pieces, turn, .. } = lane;
         let mut direct = Vec::new();
-        for Member { log, run, checksum, missing } in members.drain(..) {
-            match run.zip(checksum) {
-                Some((run, checksum)) if may_journal(&log, &run) => {
+        for Member { log, run, missing } in members.drain(..) {
+            match run {
+                Some(run) if may_journal(&log, &run) => {
                     let waiting_bytes = log.disk().room.used() as u64;
                     let is_copied = self.routing.borrow().copies(run.len() as u64, waiting_bytes);
+                    let checksum = checksum_of_batches(run.batches());
                     pieces.push(Piece { log, run, checksum, missing, is_copied });
                 }
                 refused => {
-                    let bytes = refused.map_or(0, |(run, _)| built_bytes(&run, missing));
+                    let bytes = refused.map_or(0, |run| built_bytes(&run, missing));
                     direct.extend(self.leave_to_segment(log, bytes, missing));
                 }
             }
@@ -184,7 +180,7 @@ impl Committer {
     pub(super) async fn in_segments(&self, members: &mut Vec<Member>, files_at_once: usize) {
         let began = turn_began();
         let SegmentsGroup { is_alone, overlaps } = self.groups.borrow_mut().begin_in_segments();
-        let commit = |Member { log, run, missing, .. }| async move {
+        let commit = |Member { log, run, missing }| async move {
             assert!(missing == Missing::Nothing, "an early copy goes only to the journal");
             let bytes = log.build_more(run.map_or(0, |run| run.len()));
             if bytes == 0 && !is_due(&log) {
@@ -358,7 +354,7 @@ fn begin_preparation(log: &Rc<Inner>, route: Route) -> Option<Member> {
         log.state.borrow_mut().group.preparation = Some(Preparation::Awaited);
         log.committer().end(log, route, 0);
     }
-    early.map(|(run, missing)| Member { missing, ..Member::new(log.clone(), Some(run), route) })
+    early.map(|(run, missing)| Member { log: log.clone(), run: Some(run), missing })
 }
 
 /// The bytes of a journaled run that are in the log's in-memory pages. Batches that were journaled

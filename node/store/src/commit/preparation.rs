@@ -65,7 +65,7 @@ pub(super) async fn prepare(log: Rc<Inner>) {
         return committer.end(&log, route, 0);
     }
     let queue = committer.queue_of(route);
-    queue.prepared.borrow_mut().push(Member::new(log, run, route));
+    queue.prepared.borrow_mut().push(Member::new(log, run));
     queue.wake_lanes();
 }
 
