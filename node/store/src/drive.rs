@@ -25,8 +25,9 @@ const TURN_MAX: Duration = Duration::from_millis(500);
 /// Requests that are in flight can extend a pause. A task follows that only so often, so that others cannot starve it.
 const PAUSES_MAX: usize = 2;
 
-/// The drive of one log directory.
+/// The drive of one log directory. Each commit of each shard writes here, so it has cache lines of its own.
 #[derive(Default)]
+#[repr(align(128))]
 pub(crate) struct Drive {
     /// Chooses between the journals and the segments, for all shards.
     pub router: Mutex<Router>,

@@ -31,11 +31,11 @@ const DIRTY_PAGES_LAST: Duration = Duration::from_secs(30);
 /// `EIO`, which has no [`ErrorKind`].
 const INPUT_OUTPUT_ERROR: i32 = 5;
 
-/// The progress of one log directory.
+/// The progress of one log directory. Each commit of each shard writes here, so it has cache lines of its own.
 #[derive(Default)]
+#[repr(align(128))]
 pub(crate) struct Progress {
-    /// For each committer, when its oldest running commit began.
-    running_since: Mutex<Vec<Weak<AtomicU64>>>,
+    running_since: Mutex<Vec<Weak<OldestCommit>>>,
     nanos_max: AtomicU64,
     bytes: AtomicU64,
     reads: AtomicU64,
@@ -47,6 +47,10 @@ pub(crate) struct Progress {
     test: Mutex<Test>,
     is_slow: AtomicBool,
 }
+
+/// When the oldest running commit of one committer began. No other committer writes to its cache lines.
+#[repr(align(128))]
+struct OldestCommit(AtomicU64);
 
 /// The logs that are being opened or created.
 #[derive(Default)]
@@ -107,13 +111,13 @@ pub(crate) struct Meter {
     /// When each running group or preparation began, the oldest first.
     running: RefCell<Vec<Instant>>,
     /// The first of those times, for other shards.
-    published: Arc<AtomicU64>,
+    published: Arc<OldestCommit>,
     times: RefCell<Histogram>,
 }
 
 impl Meter {
     pub fn new(dir: LogDir) -> Self {
-        let published = Arc::new(AtomicU64::new(Instant::NEVER.0));
+        let published = Arc::new(OldestCommit(AtomicU64::new(Instant::NEVER.0)));
         let mut all = lock(&dir.progress().running_since);
         all.retain(|other| other.strong_count() > 0);
         all.push(Arc::downgrade(&published));
@@ -138,7 +142,7 @@ impl Meter {
     }
 
     fn publish(&self) {
-        self.published.store(self.running_since().unwrap_or(Instant::NEVER).0, Relaxed);
+        self.published.0.store(self.running_since().unwrap_or(Instant::NEVER).0, Relaxed);
     }
 
     /// `total_bytes` is all that the committer has written so far.
@@ -179,7 +183,7 @@ impl Progress {
     /// When the oldest running commit began.
     fn oldest_commit(&self) -> Option<Instant> {
         let all = lock(&self.running_since);
-        let oldest = all.iter().filter_map(Weak::upgrade).map(|it| it.load(Relaxed)).min();
+        let oldest = all.iter().filter_map(Weak::upgrade).map(|it| it.0.load(Relaxed)).min();
         oldest.map(Instant).filter(|began| *began != Instant::NEVER)
     }
 

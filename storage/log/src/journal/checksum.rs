@@ -108,7 +108,8 @@ const fn multiply_without_carry(left: u64, right: u64) -> u64 {
         let mut sum = 0;
         let mut shift = 0;
         while shift < 4 {
-            sum ^= (left & (EVERY_FOURTH << shift)) * (right & (EVERY_FOURTH << ((4 + bit - shift) % 4)));
+            sum ^= (left & (EVERY_FOURTH << shift))
+                * (right & (EVERY_FOURTH << ((4 + bit - shift) % 4)));
             shift += 1;
         }
         product |= sum & (EVERY_FOURTH << bit);
