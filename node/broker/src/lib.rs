@@ -14,6 +14,7 @@ mod daemon;
 mod disk_encryption;
 mod metrics;
 mod network;
+mod next_records;
 mod placement;
 mod registry;
 mod services;

@@ -37,6 +37,12 @@ extensions! {
         "The leader knows the two fields above, and says whether the request has waited for records.";
     FETCH_EXPIRED_BELOW = 0x4653, "Fetch response, partition",
         "The offset after the last tombstone or marker that the leader has removed.";
+    THROTTLED_CONSUMERS = 0x4680, "DescribeLogDirs request and response",
+        "The consumers that a quota has just throttled, for `flowstone groups`.";
+    NEXT_RECORDS = 0x4680, "ListOffsets request and response, partition",
+        "The timestamps of the records at some offsets, for the lag in seconds.";
+    UNCHANGED_SINCE = 0x4680, "OffsetFetch request, group, and its partitions in the response",
+        "When the group has first committed its present offset.";
     USAGE = 0x4653, "DescribeLogDirs request and response",
         "The producers and consumers of each topic.";
     SYMPTOMS = 0x4654, "DescribeLogDirs request and response",

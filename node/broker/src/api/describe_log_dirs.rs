@@ -18,7 +18,7 @@ use flowstone_wire::tiered::TieredStatus;
 use flowstone_wire::traffic::{TopicTraffic, Traffic};
 use flowstone_wire::undelete::Deleted;
 use flowstone_wire::usage::Usage;
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::{ErrorCode, lag, string, topic_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 use std::rc::Rc;
@@ -57,6 +57,9 @@ impl Respond for DescribeLogDirsRequest {
         }
         if Traffic::is_asked(&request) {
             response = traffic(shard).await.answer(response);
+        }
+        if lag::ThrottledConsumers::are_asked(&request) {
+            return throttled_consumers(shard).await.answer(response);
         }
         if let Some(name) = Deleted::asked(&request) {
             return kept_logs::report(shard, name).await.add_to(response);
@@ -120,6 +123,12 @@ impl Handler for DescribeLogDirsRequest {
     fn errors(response: &DescribeLogDirsResponse) -> impl Iterator<Item = i16> {
         once(response.error_code).chain(response.results.iter().map(|dir| dir.error_code))
     }
+}
+
+/// The consumers that any shard has just throttled.
+async fn throttled_consumers(shard: &Rc<Shard>) -> lag::ThrottledConsumers {
+    let recent = |shard: Rc<Shard>| async move { shard.quotas.throttled.borrow().recent(now()) };
+    lag::ThrottledConsumers { all: shard.on_all(recent).await.concat(), ..Default::default() }
 }
 
 /// The latest symptom of each kind and subject, the stage times and the slow requests, from all shards.

@@ -1,6 +1,7 @@
 //! ListOffsets (key 2): finds offsets by timestamp. Negative timestamps have special meanings.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::next_records;
 use flowstone_base::refusal::Refusal;
 use flowstone_partition::Isolation;
 use flowstone_replicas::fetch::reader::isolation;
@@ -84,6 +85,7 @@ impl Respond for ListOffsetsRequest {
             _ => shard.view.config().settings.remote_list_offsets_timeout_ms as u64,
         };
         let until = now().after(Duration::from_millis(timeout_ms));
+        let next_records = next_records::Asked::of(&request);
         let topics = request.topics.into_iter().map(|topic| {
             let allowed =
                 permissions.check(AclOperation::Describe, AclResource::Topic, &topic.name);
@@ -122,7 +124,8 @@ impl Respond for ListOffsetsRequest {
             let partitions = partitions.collect();
             ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions)
         });
-        ListOffsetsResponse::default().with_topics(answers.collect())
+        let response = ListOffsetsResponse::default().with_topics(answers.collect());
+        next_records.answer(shard, until, response).await
     }
 }
 

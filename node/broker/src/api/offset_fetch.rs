@@ -16,6 +16,7 @@ use flowstone_metadata::Image;
 use flowstone_runtime::{local, spawn};
 use flowstone_security::software::Software;
 use flowstone_types::{AclOperation, AclResource, PartitionId, Uuid};
+use flowstone_wire::lag::UnchangedSince;
 use flowstone_wire::messages::offset_fetch_request::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
@@ -248,8 +249,13 @@ async fn fetch_all(
 
 fn found(group: OffsetFetchRequestGroup, topics: Vec<FetchedTopic>) -> OffsetFetchResponseGroup {
     let name = |name: &Text| TopicName(wire(name));
+    let wants_times = UnchangedSince::is_asked(&group.unknown_tags);
     let partition = |found: FetchedOffset| {
-        OffsetFetchResponsePartitions::default()
+        let mut partition = OffsetFetchResponsePartitions::default();
+        if let Some(since) = found.unchanged_since.filter(|_| wants_times) {
+            UnchangedSince(since).add_to(&mut partition.unknown_tags);
+        }
+        partition
             .with_partition_index(found.partition)
             .with_committed_offset(found.offset)
             .with_committed_leader_epoch(found.leader_epoch)
@@ -352,6 +358,7 @@ mod tests {
                 offset: 7,
                 leader_epoch: 1,
                 metadata: "note".to_owned(),
+                unchanged_since: None,
                 error: None,
             };
             let topic =
@@ -418,6 +425,7 @@ mod tests {
                 offset: 5,
                 leader_epoch: 1,
                 metadata: String::new(),
+                unchanged_since: None,
                 error: None,
             }],
         };

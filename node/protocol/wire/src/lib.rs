@@ -14,6 +14,7 @@ mod convert;
 mod error_code;
 pub mod fetch;
 pub mod frame;
+pub mod lag;
 pub mod mirror;
 pub mod nodes;
 pub mod pipelining;

@@ -92,7 +92,8 @@ impl Groups {
                 if error.is_some() {
                     continue;
                 }
-                let value = committed(topic, one, commit.retention_ms, now.wall);
+                let before = group.offsets.newest(&topic.name, one.partition);
+                let value = committed(topic, one, before, commit.retention_ms, now.wall);
                 let key = OffsetKey {
                     group: key.clone(),
                     topic: topic.name.clone(),
@@ -332,12 +333,20 @@ fn problem_of(topic: &CommitTopic, one: &Commit, full: bool, config: &Config) ->
     }
 }
 
-fn committed(topic: &CommitTopic, one: &Commit, retention_ms: i64, now: Timestamp) -> Committed {
+fn committed(
+    topic: &CommitTopic,
+    one: &Commit,
+    before: Option<&Committed>,
+    retention_ms: i64,
+    now: Timestamp,
+) -> Committed {
+    let unchanged = before.filter(|before| before.offset == one.offset);
     Committed {
         offset: one.offset,
         leader_epoch: one.leader_epoch,
         metadata: one.metadata.as_deref().unwrap_or("").into(),
         at: now,
+        unchanged_since: unchanged.map_or(now, |before| before.unchanged_since),
         expires_at: (retention_ms != -1).then(|| Timestamp(now.0.saturating_add(retention_ms))),
         topic_id: topic.id,
     }
@@ -349,10 +358,18 @@ fn found_at(partition: i32, value: &Committed) -> FetchedOffset {
         offset: value.offset,
         leader_epoch: value.leader_epoch,
         metadata: value.metadata.to_string(),
+        unchanged_since: Some(value.unchanged_since),
         error: None,
     }
 }
 
 fn missing_at(partition: i32, error: Option<Error>) -> FetchedOffset {
-    FetchedOffset { partition, offset: -1, leader_epoch: -1, metadata: String::new(), error }
+    FetchedOffset {
+        partition,
+        offset: -1,
+        leader_epoch: -1,
+        metadata: String::new(),
+        unchanged_since: None,
+        error,
+    }
 }

@@ -21,6 +21,8 @@ pub(crate) struct Committed {
     pub metadata: Box<str>,
     /// When it was committed.
     pub at: Timestamp,
+    /// When this offset was first committed. The log does not have it, so it begins at `at` in a new coordinator.
+    pub unchanged_since: Timestamp,
     /// Clients before OffsetCommit 5 set it: they chose how long to keep an offset (KIP-211).
     pub expires_at: Option<Timestamp>,
     /// Zero in records from before Kafka 4.1.

@@ -224,6 +224,7 @@ impl OffsetCommitValue {
             leader_epoch: self.leader_epoch,
             metadata: self.metadata.as_str().into(),
             at: Timestamp(self.commit_timestamp),
+            unchanged_since: Timestamp(self.commit_timestamp),
             expires_at: (self.expire_timestamp != -1).then_some(Timestamp(self.expire_timestamp)),
             topic_id: self.topic_id,
         }

@@ -13,7 +13,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use flowstone_messages::streams::DescribedStreamsGroup;
-use flowstone_types::{ProducerId, Uuid};
+use flowstone_types::{ProducerId, Timestamp, Uuid};
 
 /// An id or name. It is stored once and shared.
 pub type Text = Arc<str>;
@@ -365,6 +365,8 @@ pub struct FetchedOffset {
     pub leader_epoch: i32,
     /// The client's own note.
     pub metadata: String,
+    /// When the group has first committed this offset.
+    pub unchanged_since: Option<Timestamp>,
     /// Why the offset is not given.
     pub error: Option<Error>,
 }

@@ -7,6 +7,7 @@ use flowstone_quotas::{Kind, quotas_of};
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{now, sleep_until};
 use flowstone_security::principal;
+use flowstone_wire::Api;
 use futures_lite::future::or;
 use std::future::{poll_fn, ready};
 use std::pin::pin;
@@ -113,6 +114,11 @@ pub fn is_over_fetch_quota(client: &Client) -> bool {
 /// Waits until a client is no longer throttled. A change of quotas ends that, too: the old one may have been a mistake.
 pub async fn wait(shard: &Shard, client: &Client, connection: &FetchWait) {
     let until = client.limits.release();
+    let (api_key, _) = client.asked.get();
+    if matches!(Api::from_key(api_key), Some(Api::Fetch | Api::ShareFetch)) {
+        let consumer = (client.id.as_deref().unwrap_or_default(), client.address.ip());
+        shard.quotas.throttled.borrow_mut().note(consumer, &client.principal, until, now());
+    }
     let over = or(sleep_until(until), connection.over());
     or(over, shard.quotas.changed.notified()).await;
 }

@@ -1,5 +1,6 @@
 //! What is known about quotas: by a shard, and of the client of a connection.
 
+use super::throttled::Throttled;
 use flowstone_config::Settings;
 use flowstone_quotas::{Kind, Pace, Paces, Window};
 use flowstone_runtime::local::Notify;
@@ -27,6 +28,8 @@ pub struct Quotas {
     pub of_node: Pace,
     /// How long this shard has worked on the current request in earlier turns, and when this turn began.
     pub turn: Cell<(Duration, Instant)>,
+    /// The consumers that this shard has just throttled.
+    pub throttled: RefCell<Throttled>,
 }
 
 impl Quotas {
@@ -43,6 +46,7 @@ impl Quotas {
             of_node: paces.of_connections(),
             paces: RefCell::new(paces),
             turn: Cell::default(),
+            throttled: RefCell::default(),
         }
     }
 
@@ -54,6 +58,7 @@ impl Quotas {
     /// The image at this offset has other quotas than those before.
     pub fn change(&self, offset: Offset) {
         self.state.set(offset.0.unsigned_abs());
+        self.throttled.take();
         self.changed.notify_all();
     }
 

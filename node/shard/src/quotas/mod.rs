@@ -6,3 +6,4 @@
 pub mod arrivals;
 pub mod enforce;
 pub mod limits;
+pub mod throttled;

@@ -218,11 +218,25 @@ fn all_offsets_of_a_group() {
         offset,
         leader_epoch,
         metadata: metadata.into(),
+        unchanged_since: Some(now(0).wall),
         error: None,
     };
     assert_eq!(topics[0].partitions, [found(0, 5, -1, ""), found(3, 6, 2, "note")]);
     let id = c.ask(all("nobody"));
     assert_eq!(c.take(id), Some(Answer::Fetch(Ok(Vec::new()))));
+}
+
+/// Java's consumer commits its offsets every five seconds, also while it is stuck.
+#[test]
+fn a_commit_of_the_same_offset_is_no_advance() {
+    let mut c = Coordinator::new();
+    for (offset, since_ms) in [(5, 0), (5, 0), (6, 10_000), (6, 10_000), (5, 20_000)] {
+        c.commit(commit(GROUP, "t", offset));
+        let id = c.ask(Request::Fetch(fetch(GROUP, "t", false)));
+        let Some(Answer::Fetch(Ok(topics))) = c.take(id) else { panic!() };
+        assert_eq!(topics[0].partitions[0].unchanged_since, Some(now(since_ms).wall));
+        c.pass(5_000);
+    }
 }
 
 /// KIP-848, OffsetFetch 10: offsets of a topic that was made anew under its name are not found.
