@@ -40,6 +40,8 @@ const NO_LEADER_MAX: Duration = Duration::from_secs(10);
 pub struct Watch {
     noted: BTreeMap<Kind, BTreeMap<String, Noted>>,
     brokers: BTreeMap<NodeId, Runs>,
+    /// The process of each broker at the last look.
+    incarnations: BTreeMap<NodeId, Uuid>,
     /// The start of the current [`FLUSHES_WINDOW`], and the commits of each log directory until then.
     flushes: (Instant, Vec<CommitStats>),
     looked_at: Instant,
@@ -106,15 +108,14 @@ impl Watch {
     ) {
         self.expire(now);
         self.look_at_disks(now, base.node.id, store, quorum.is_some());
+        let image = base.view.image();
+        let incarnations = || image.brokers.iter().map(|(id, it)| (*id, it.incarnation_id));
+        self.forget_silence_of_restarted(incarnations().collect());
         // A node that starts replays old registrations.
         if let Some(quorum) = quorum
             && base.life.stage() == Stage::Ready
         {
-            let image = base.view.image();
-            self.look_at_brokers(
-                now,
-                image.brokers.iter().map(|(id, it)| (*id, it.incarnation_id)),
-            );
+            self.look_at_brokers(now, incarnations());
             self.look_at_quorum(now, quorum.figures().state);
         }
     }
@@ -122,6 +123,17 @@ impl Watch {
     fn expire(&mut self, now: Instant) {
         for subjects in self.noted.values_mut() {
             subjects.retain(|_, noted| now.since(noted.last) < KEPT);
+        }
+    }
+
+    /// A broker that has restarted was silent because it was down, and not because of a pause or of its network.
+    fn forget_silence_of_restarted(&mut self, incarnations: BTreeMap<NodeId, Uuid>) {
+        let before = std::mem::replace(&mut self.incarnations, incarnations);
+        let Some(silent) = self.noted.get_mut(&Kind::SilentBroker) else { return };
+        for (id, incarnation) in before {
+            if self.incarnations.get(&id) != Some(&incarnation) {
+                silent.remove(&format!("broker {id}"));
+            }
         }
     }
 
@@ -228,6 +240,16 @@ mod tests {
         assert!(is_symptom(&[0, 10, 20, 30]));
         assert!(!is_symptom(&[0, 10, 20, 1000]));
         assert!(is_symptom(&[0, 10, 990, 1000, 1010]));
+    }
+
+    #[test]
+    fn a_restart_ends_the_symptom_of_silence() {
+        let mut watch = Watch::default();
+        watch.note(at(0), Kind::SilentBroker, "broker 6".to_owned(), String::new);
+        for (incarnation, symptoms) in [(1, 1), (1, 1), (2, 0)] {
+            watch.forget_silence_of_restarted([(NodeId(6), Uuid(incarnation))].into());
+            assert_eq!(watch.recent(at(1)).len(), symptoms);
+        }
     }
 
     #[test]
