@@ -3,7 +3,7 @@
 //! `make build` optimises this crate. It does not optimise the administrative commands in the crate above, which wait for brokers
 //! most of the time. So a loop over records or bytes belongs here, in a function that is not generic.
 //!
-//! `client` talks to brokers, `dump` reads a node's files, `bench` is the load generator, and `failure` has the exit statuses.
+//! `client` talks to brokers, `reader` reads records, `dump` reads a node's files, `bench` is the load generator, and `failure` has the exit statuses.
 
 // This module comes first, so that its macros apply to all other modules.
 #[macro_use]
@@ -23,6 +23,7 @@ pub mod node_config;
 pub mod output;
 mod protection;
 pub mod random;
+pub mod reader;
 pub mod record_json;
 pub mod schemas;
 pub mod time;

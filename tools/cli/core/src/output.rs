@@ -179,8 +179,11 @@ pub fn parse_time(text: &str) -> Option<i64> {
     Some((since.as_mins() - zone_minutes) * 60_000 + (seconds * 1000.0).round() as i64)
 }
 
-/// A time as [`parse_time`] reads it, or a time span before `now_ms`, such as `-1h`.
+/// A time as [`parse_time`] reads it, `now`, or a time span before `now_ms`, such as `-1h`.
 pub fn parse_time_or_ago(text: &str, now_ms: i64) -> Option<i64> {
+    if text.eq_ignore_ascii_case("now") {
+        return Some(now_ms);
+    }
     let Some(span) = text.strip_prefix('-') else { return parse_time(text) };
     let span = crate::units::duration(span).ok().filter(|_| span.ends_with(char::is_alphabetic))?;
     Some(now_ms.saturating_sub(i64::try_from(span.as_millis()).ok()?).max(0))
@@ -256,6 +259,7 @@ mod tests {
         assert_eq!(time_text(-1), None);
         let ago = ["-1h", "-100d", "-5", "-h", "7"].map(|text| parse_time_or_ago(text, 4_000_000));
         assert_eq!(ago, [Some(400_000), Some(0), None, None, None]);
+        assert_eq!(parse_time_or_ago("now", 7), Some(7));
         assert_eq!(parse_time("2026-03-01"), Some(1_772_323_200_000));
         assert_eq!(parse_time("2026-03-01 12:00"), Some(1_772_366_400_000));
         assert_eq!(parse_time("1772366400250"), Some(1_772_366_400_250));

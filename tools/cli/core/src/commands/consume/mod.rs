@@ -2,10 +2,10 @@
 
 mod decoded;
 mod kafka_lines;
-mod start;
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -14,19 +14,18 @@ use anyhow::Context;
 use clap::builder::ArgPredicate;
 use clap::{Args, ValueEnum};
 use flowstone_batch::Record;
-use flowstone_client::OffsetReset;
 
 use super::decrypt::Decryption;
 use super::key_value;
-use crate::client::{Cluster, Fetcher, IsolationLevel, Member, block_on, committed};
+use crate::client::{Cluster, IsolationLevel, Member, committed};
 use crate::decode::RegistryOption;
 use crate::failure::Failure;
 use crate::output::{inert, time_text};
+use crate::reader::{NO_END, OffsetReset, Reader, Start};
 use crate::time::Time;
 use crate::{Common, record_json, streams, units};
 use decoded::Decoding;
 use kafka_lines::KafkaLines;
-use start::Start;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -183,7 +182,7 @@ impl Consume {
         };
         'reading: while left > 0
             && !stop.load(Ordering::Relaxed)
-            && !(self.exits() && reading.is_done())
+            && !(self.exits() && reading.reader.is_done())
             && self.idle.is_none_or(|idle| printed_at.elapsed() < idle)
         {
             if let Some(member) = &mut member {
@@ -204,15 +203,15 @@ impl Consume {
                     Ok(()) | Err(_) => looked_at = Instant::now(),
                 }
             }
-            if reading.fetcher.positions.is_empty() {
+            if reading.reader.is_done() {
                 std::thread::sleep(FETCH_WAIT); // More members than partitions.
                 continue;
             }
             let on_reset = |OffsetReset { partition, from, to, why }| {
                 eprintln!("{}-{partition}: offset {from} {why}. Reading from {to}.", self.topic);
             };
-            let poll = reading.fetcher.poll(cluster, FETCH_WAIT.min(common.timeout / 2), on_reset);
-            let fetched = match block_on(poll).map_err(Failure::from) {
+            let wait = FETCH_WAIT.min(common.timeout / 2);
+            let fetched = match reading.reader.poll(cluster, wait, on_reset) {
                 Err(failure) if failure.may_pass() => {
                     let failure = failure.to_string();
                     if told != failure {
@@ -229,9 +228,7 @@ impl Consume {
             let left_before = left;
             for mut part in fetched {
                 for record in &mut part.records {
-                    if left == 0
-                        || self.until.is_some() && record.offset.0 >= reading.ends[&part.partition]
-                    {
+                    if left == 0 {
                         break;
                     }
                     left -= 1;
@@ -258,7 +255,7 @@ impl Consume {
                 }
                 if left > 0 {
                     // Behind batches without records to print, too.
-                    printed.insert(part.partition, reading.fetcher.positions[&part.partition]);
+                    printed.insert(part.partition, reading.reader.position(part.partition));
                 }
             }
             if !is_read(out.flush())? {
@@ -267,9 +264,6 @@ impl Consume {
             reading.printed.append(&mut printed); // Only now: a full disk has not got them.
             if left < left_before {
                 printed_at = Instant::now();
-            }
-            if self.until.is_some() {
-                reading.fetcher.positions.retain(|index, at| *at < reading.ends[index]);
             }
         }
         if let Some(lines) = as_kafka {
@@ -286,17 +280,14 @@ impl Consume {
         partitions: &[i32],
     ) -> Result<Reading, Failure> {
         let led = cluster.topic(&self.topic)?.led(partitions);
-        if self.exits() || led.is_empty() {
-            return self.begin(cluster, partitions);
-        }
-        let mut reading = self.begin(cluster, &led)?;
-        let waiting = partitions.iter().filter(|index| !led.contains(index));
-        reading.waiting = waiting.copied().collect();
-        for index in &reading.waiting {
+        let begun = if self.exits() || led.is_empty() { partitions } else { &led };
+        let reader = Reader::new(&self.topic, self.ranges(cluster, begun)?, self.isolation_level);
+        let waiting: Vec<i32> = partitions.iter().copied().filter(|it| !reader.has(*it)).collect();
+        for index in &waiting {
             let place = format!("{}-{index}", self.topic);
             eprintln!("{place} has no leader. It is read once it has one.");
         }
-        Ok(reading)
+        Ok(Reading { reader, waiting, printed: BTreeMap::new() })
     }
 
     /// Begins with partitions that have a leader by now, and with those that the topic has got meanwhile.
@@ -309,27 +300,28 @@ impl Consume {
             cluster.forget(&self.topic);
             let led = cluster.topic(&self.topic)?.led(&reading.waiting);
             if !led.is_empty() {
-                let begun = self.begin(cluster, &led)?;
-                reading.fetcher.positions.extend(begun.fetcher.positions);
+                reading.reader.add(self.ranges(cluster, &led)?);
                 reading.waiting.retain(|index| !led.contains(index));
             }
         }
         if self.group.is_none() && self.partition.is_empty() {
             let topic = cluster.topic(&self.topic)?;
-            let positions = &reading.fetcher.positions;
-            let is_new =
-                |index: &i32| !positions.contains_key(index) && !reading.waiting.contains(index);
+            let is_new = |it: &i32| !reading.reader.has(*it) && !reading.waiting.contains(it);
             let new: Vec<i32> = topic.indices().into_iter().filter(is_new).collect();
             if !new.is_empty() {
                 let starts = cluster.offsets(&self.topic, &new, -2)?;
-                reading.fetcher.positions.extend(starts);
+                reading.reader.add(starts.into_iter().map(|(index, start)| (index, start..NO_END)));
             }
         }
         Ok(())
     }
 
     /// Where to begin and to end in each partition.
-    fn begin(&self, cluster: &mut Cluster, partitions: &[i32]) -> Result<Reading, Failure> {
+    fn ranges(
+        &self,
+        cluster: &mut Cluster,
+        partitions: &[i32],
+    ) -> Result<BTreeMap<i32, Range<i64>>, Failure> {
         let mut ends = self.ends(cluster, partitions)?;
         let mut positions = match &self.group {
             Some(group) => committed(cluster, group)?.remove(&self.topic).unwrap_or_default(),
@@ -349,8 +341,8 @@ impl Consume {
                 cluster.visible_offsets(&self.topic, partitions, ms, self.isolation_level)?;
             ends.extend(found.into_iter().filter(|(_, offset)| *offset >= 0));
         }
-        let fetcher = Fetcher::new(self.topic.clone(), positions, self.isolation_level);
-        Ok(Reading { fetcher, ends, waiting: Vec::new(), printed: BTreeMap::new() })
+        let end = |index| if self.exits() { ends[&index] } else { NO_END };
+        Ok(positions.into_iter().map(|(index, start)| (index, start..end(index))).collect())
     }
 
     /// Where each partition ends for this isolation level. With --exit, it warns if that leaves records out.
@@ -400,19 +392,11 @@ impl Consume {
 
 /// How far it is.
 struct Reading {
-    fetcher: Fetcher,
-    /// Where each partition ended when we began.
-    ends: BTreeMap<i32, i64>,
+    reader: Reader,
     /// Partitions that had no leader yet.
     waiting: Vec<i32>,
     /// The next offset after what standard output took.
     printed: BTreeMap<i32, i64>,
-}
-
-impl Reading {
-    fn is_done(&self) -> bool {
-        self.fetcher.positions.iter().all(|(index, at)| *at >= self.ends[index])
-    }
 }
 
 /// `decoded` has the texts that stand for the key and the value.

@@ -1,10 +1,11 @@
-//! `--from`: what its value means, and the offset at which each partition begins.
+//! Where a reader begins: what the value of `--from` means, and the offset in each partition.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use crate::client::{Cluster, Fetcher, IsolationLevel, block_on, until};
+use super::Reader;
+use crate::client::{Cluster, IsolationLevel, until};
 use crate::failure::Failure;
 use crate::output::PLAUSIBLE_MS;
 use crate::time::Time;
@@ -14,17 +15,23 @@ const WINDOW_MAX: i64 = 1 << 20;
 /// How long a fetch waits for records that exist, such as those in tiered storage.
 const FETCH_WAIT: Duration = Duration::from_millis(500);
 
+/// Where a reader begins in each partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Start {
+    /// At the log start offset.
     Beginning,
+    /// At the end.
     End,
+    /// At this offset.
     Offset(i64),
     /// So many records before the end.
     Last(i64),
+    /// At the first record with this timestamp or a later one. No record before it has such a timestamp.
     Time(i64),
 }
 
 impl Start {
+    /// Reads the value of `--from`.
     pub fn parse(text: &str) -> Result<Self, String> {
         match (text, text.parse::<i64>()) {
             ("beginning" | "earliest" | "start", _) => Ok(Self::Beginning),
@@ -81,8 +88,8 @@ impl Start {
             Self::Last(count) => {
                 let mut positions = cluster.offsets(topic, &partitions, -2)?;
                 for (index, position) in &mut positions {
-                    let read = |range| record_offsets(cluster, topic, *index, range, isolation);
-                    *position = before_last(count, *position..ends[index], read)?;
+                    let log = *position..ends[index];
+                    *position = start_of_last(cluster, (topic, *index), count, log, isolation)?;
                 }
                 Ok(positions)
             }
@@ -94,6 +101,17 @@ impl Start {
             }
         }
     }
+}
+
+/// The offset from which a range of a partition has `count` records, or the start of the range.
+pub fn start_of_last(
+    cluster: &mut Cluster,
+    (topic, index): (&str, i32),
+    count: i64,
+    range: Range<i64>,
+    isolation: IsolationLevel,
+) -> Result<i64, Failure> {
+    before_last(count, range, |range| record_offsets(cluster, topic, index, range, isolation))
 }
 
 /// The offset from which `log` has `count` records, or its start. Transaction markers, aborted records and compaction leave
@@ -128,17 +146,17 @@ fn record_offsets(
     range: Range<i64>,
     isolation: IsolationLevel,
 ) -> Result<Vec<i64>, Failure> {
-    let mut fetcher = Fetcher::new(topic.to_owned(), [(partition, range.start)].into(), isolation);
+    let mut reader = Reader::new(topic, [(partition, range)], isolation);
     let timeout = cluster.timeout;
     let mut offsets = Vec::new();
     let mut moved_at = Instant::now();
-    while fetcher.positions[&partition] < range.end {
-        let position = fetcher.positions[&partition];
+    while !reader.is_done() {
+        let position = reader.position(partition);
         let wait = FETCH_WAIT.min(timeout / 2);
-        let parts = until(timeout, || Ok(block_on(fetcher.poll(cluster, wait, drop))?))?;
+        let parts = until(timeout, || reader.poll(cluster, wait, drop))?;
         let records = parts.iter().flat_map(|part| &part.records);
-        offsets.extend(records.map(|record| record.offset.0).filter(|it| range.contains(it)));
-        if fetcher.positions[&partition] > position {
+        offsets.extend(records.map(|record| record.offset.0));
+        if reader.position(partition) > position {
             moved_at = Instant::now();
         } else if moved_at.elapsed() > timeout {
             let what = format!("the last records of {topic}-{partition}, from offset {position}");
