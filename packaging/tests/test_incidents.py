@@ -129,7 +129,7 @@ INCIDENTS = {
     "disk slow": Incident(test_live.disk_is_slow, "{dir}: the disk is slow", "broker 2 {dir}: the disk is slow", "FlowstoneSlowDisk: .*{instance}"),
     "partition offline": Incident(only_replica_is_down, "partitions are offline.*alone-0", "leader.* alone-0", "FlowstoneOfflinePartitions: 1 "),
     "dead consumer": Incident(
-        consumer_is_killed, "members of a group have failed.*billing", "billing: 1 records behind, without consumers", "FlowstoneConsumersStopped: billing"
+        consumer_is_killed, "members of a group have failed.*billing", "billing: 1 record behind, without consumers", "FlowstoneConsumersStopped: billing"
     ),
     "refused batches": Incident(
         test_live.batches_are_too_large,

@@ -1,7 +1,7 @@
 # kafka-consumer-groups.
 
 consumer_groups() { # STATES TYPES: prints the name, the state and the type of each, between tabs
-  flowstone groups list | awk -F '  +' -v OFS='\t' -v states=",${1,,}," -v types=",${2,,}," '
+  flowstone groups list --sort name | awk -F '  +' -v OFS='\t' -v states=",${1,,}," -v types=",${2,,}," '
     function has(all, one) { return all == ",," || index(all, "," tolower(one) ",") }
     NR > 1 && ($4 == "consumer" || $4 == "-") && has(states, $2) && has(types, $3) { print $1, $2, $3 }'
 }
@@ -62,7 +62,7 @@ describe_offsets() {
   echo
   flowstone groups describe -- "$1" | GROUP=$1 awk -F '  +' -v OFS='\t' '
     NR == 2 { print "GROUP", "TOPIC", "PARTITION", "CURRENT-OFFSET", "LOG-END-OFFSET", "LAG", "CONSUMER-ID", "HOST", "CLIENT-ID" }
-    NR > 2 { print ENVIRON["GROUP"], $1, $2, $3, $4, $5, $6, $8, $7 }' | columns
+    NR > 2 { print ENVIRON["GROUP"], $1, $2, $3, $4, ($3 == "-" ? "-" : $5), $6, $8, $7 }' | columns
 }
 
 describe_state() { flowstone groups describe -- "$1" | sed -n 1p; }

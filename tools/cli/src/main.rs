@@ -25,8 +25,8 @@ use std::process::ExitCode;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use flowstone_cli_core::{
-    BOOTSTRAP, Common, backup, bench, client, decode, dump, durable, failure, http, node_config,
-    output, random, record_json, schemas, streams, time, units,
+    BOOTSTRAP, Common, backup, bench, client, decode, dump, durable, failure, http, lag,
+    node_config, output, random, reader, record_json, schemas, streams, time, units,
 };
 
 use failure::{EXIT_CODES, FAILED, Failure};

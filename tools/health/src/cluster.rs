@@ -13,8 +13,6 @@ use crate::space::judge_space;
 const CONTROLLER_LAG_MAX: i64 = 1_000;
 /// A controller that runs is heard twice a second.
 const CONTROLLER_SILENCE_MS_MAX: i64 = 10_000;
-/// Records below which a group that has consumers keeps up.
-const GROUP_LAG_MAX: i64 = 10_000;
 /// The share of partitions that another replica than the preferred one may lead.
 const DISPLACED_PERCENT_MAX: usize = 10;
 
@@ -27,7 +25,9 @@ pub const NO_LEADER_ADVICE: &str = "Topics cannot be created or changed, and no 
 /// The checks of `flowstone doctor` for a cluster, the most urgent first.
 pub fn diagnose_cluster(cluster: &ClusterFacts) -> Vec<Finding> {
     let mut findings = of_brokers(cluster);
-    findings.extend([offline(cluster), groups(cluster), preferred_leaders(cluster)]);
+    findings.extend([offline(cluster), preferred_leaders(cluster)]);
+    findings.extend(super::groups::check(cluster));
+    findings.extend(moves(cluster));
     findings.extend(SYMPTOMS.iter().filter_map(|rule| symptoms(cluster, rule)));
     findings.extend(io_choice(cluster));
     findings.extend(old_clients(cluster));
@@ -81,7 +81,7 @@ const SYMPTOMS: [(Kind, &str, &str); 8] = [
     (
         Kind::SilentBroker,
         "silent brokers",
-        "Leaders have removed the broker from ISRs, so that producers need not wait. It returns by itself. Look for swapping or a paused virtual machine, and check the network between the brokers.",
+        "Leaders have removed the broker from ISRs, so that producers need not wait. If it is down, start it. Otherwise look for swapping or a paused virtual machine, and check the network between the brokers.",
     ),
     (
         Kind::CutOff,
@@ -100,6 +100,9 @@ const SYMPTOMS: [(Kind, &str, &str); 8] = [
     ),
 ];
 
+/// The advice for a silent broker that is back. Its symptom stays for some minutes.
+const IN_SYNC_AGAIN: &str = "The broker is in sync again. To find the cause, look for swapping or a paused virtual machine, and check the network between the brokers.";
+
 /// `None` without such a symptom: Apache Kafka reports none, so that does not show that all is well.
 fn symptoms(
     cluster: &ClusterFacts,
@@ -112,7 +115,18 @@ fn symptoms(
     let lines =
         all.iter().map(|it| format!("{}: {} ({} s ago)", it.subject, it.text, it.age_seconds));
     let evidence: Vec<_> = lines.map(|line| line.replace(char::is_control, " ")).collect();
+    let is_back = kind == Kind::SilentBroker && cluster.under_replicated() == 0;
+    let advice = if is_back { IN_SYNC_AGAIN } else { advice };
     (!evidence.is_empty()).then(|| judge(check, State::Warning, &evidence, "", advice))
+}
+
+/// `None` without a move.
+fn moves(cluster: &ClusterFacts) -> Option<Finding> {
+    let copying = partitions(cluster, |topic, partition| {
+        cluster.added(topic, partition).iter().any(|id| !partition.isr.contains(id))
+    });
+    let advice = "A move copies them to new replicas, which are not in sync yet. `flowstone partitions moves` shows the progress.";
+    (!copying.is_empty()).then(|| judge("moves", State::Warning, &copying, "", advice))
 }
 
 /// Whether the brokers use io_uring. `None` if no broker tells.
@@ -354,8 +368,8 @@ fn refusing(cluster: &ClusterFacts) -> Finding {
 fn lagging_replicas(cluster: &ClusterFacts) -> Finding {
     let evidence = described_partitions(cluster, |topic, partition| {
         let outside = partition.replicas.iter().filter(|id| !partition.isr.contains(id));
-        (partition.isr.len() < partition.replicas.len())
-            .then(|| first_broken(cluster, (topic, partition), outside).unwrap_or_default())
+        let lags = cluster.is_under_replicated(topic, partition);
+        first_broken(cluster, (topic, partition), outside).or(lags.then(String::new))
     });
     let advice = "Some of their replicas are not in sync: a broker is down or slow, or its disk takes no records. `flowstone topics describe --under-replicated` shows which.";
     judge("replicas", State::Warning, &evidence, "all are in sync", advice)
@@ -368,22 +382,4 @@ fn offline(cluster: &ClusterFacts) -> Finding {
     let evidence: Vec<_> = offline.collect();
     let advice = "A write failed, and the directory is offline until a restart. The node's log says which write. Repair or replace the disk, then restart the node.";
     judge("disks", State::Wrong, &evidence, "all are online", advice)
-}
-
-fn groups(cluster: &ClusterFacts) -> Finding {
-    let is_behind = |group: &&super::Group| {
-        group.lag > if group.members == Some(0) { 0 } else { GROUP_LAG_MAX }
-    };
-    let mut behind: Vec<_> = cluster.groups.iter().filter(is_behind).collect();
-    behind.sort_by_key(|group| std::cmp::Reverse(group.lag));
-    let text = |group: &&super::Group| match group.members {
-        None => format!("{}: {} records behind", group.name, group.lag),
-        Some(0) => format!("{}: {} records behind, without consumers", group.name, group.lag),
-        Some(members) => {
-            format!("{}: {} records behind, {members} consumers", group.name, group.lag)
-        }
-    };
-    let evidence: Vec<_> = behind.iter().map(text).collect();
-    let advice = "Start its consumers, or add some. If nobody needs the group, `flowstone groups delete` removes it.";
-    judge("consumer groups", State::Warning, &evidence, "all keep up", advice)
 }

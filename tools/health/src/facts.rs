@@ -9,6 +9,8 @@ use flowstone_wire::messages::DescribeLogDirsResponse;
 use flowstone_wire::symptoms::{Kind, RequestTimes, SlowRequests, Symptom, Symptoms};
 use flowstone_wire::tiered::TieredStatus;
 
+use crate::lag::Group;
+
 /// What the brokers of a cluster said.
 #[derive(Clone, Default, Debug)]
 pub struct ClusterFacts {
@@ -36,8 +38,10 @@ pub struct ClusterFacts {
     pub slow: Vec<(i32, SlowRequests)>,
     /// The state of each broker that has a store for tiered storage.
     pub tiered: BTreeMap<i32, TieredStatus>,
-    /// Consumer groups with committed offsets.
+    /// The groups of all types.
     pub groups: Vec<Group>,
+    /// By topic and partition: the replicas that a move adds. Only `doctor` asks for them, and only while all brokers serve.
+    pub adding: BTreeMap<(String, i32), Vec<i32>>,
     /// The ACLs that allow something. `None` without an authorizer, and if they cannot be read.
     pub grants: Option<Vec<Grant>>,
     /// Requests that failed, with the reason.
@@ -85,6 +89,23 @@ impl ClusterFacts {
         if !symptoms.metadata_problem.is_empty() {
             self.stuck.insert(broker, printable(&symptoms.metadata_problem));
         }
+    }
+
+    /// The replicas that a move adds to a partition.
+    pub(crate) fn added(&self, topic: &Topic, partition: &Partition) -> &[i32] {
+        self.adding.get(&(topic.name.clone(), partition.index)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a replica is out of sync that no move adds.
+    pub(crate) fn is_under_replicated(&self, topic: &Topic, partition: &Partition) -> bool {
+        let mut outside = partition.replicas.iter().filter(|id| !partition.isr.contains(id));
+        outside.any(|id| !self.added(topic, partition).contains(id))
+    }
+
+    /// The number of such partitions.
+    pub fn under_replicated(&self) -> usize {
+        let all = self.topics.iter().flat_map(|it| std::iter::repeat(it).zip(&it.partitions));
+        all.filter(|(topic, partition)| self.is_under_replicated(topic, partition)).count()
     }
 
     /// The node ids of the brokers that serve.
@@ -216,17 +237,6 @@ impl Disk {
         });
         disks.collect()
     }
-}
-
-/// One consumer group.
-#[derive(Clone, Debug)]
-pub struct Group {
-    /// Its name.
-    pub name: String,
-    /// How many consumers it has, where that is known.
-    pub members: Option<usize>,
-    /// Records that it has not committed yet.
-    pub lag: i64,
 }
 
 /// The name of the request for a broker's log directories in [`ClusterFacts::unanswered`].

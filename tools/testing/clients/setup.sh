@@ -60,7 +60,9 @@ declare_packages() {
         want krb5-kdc "a KDC that the tests start on loopback" test -x /usr/sbin/krb5kdc
         want krb5-admin-server "kadmin.local makes its principals" test -x /usr/sbin/kadmin.local
         want libsasl2-modules-gssapi-mit "GSSAPI for kcat" test -e "$libraries"/sasl2/libgssapiv2.so ;;
-      chromium) want chromium "a browser for the console's pages" chromium --version ;;
+      chromium)
+        want chromium "a browser for the console's pages" chromium --version
+        want chromium-driver "clicks and types in that browser" chromedriver --version ;;
       jars | omb | aiven)
         want openjdk-17-jdk-headless "Kafka's own tools" javac -version
         want maven "fetches Kafka by name from Maven Central" mvn --version ;;

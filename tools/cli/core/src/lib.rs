@@ -3,7 +3,7 @@
 //! `make build` optimises this crate. It does not optimise the administrative commands in the crate above, which wait for brokers
 //! most of the time. So a loop over records or bytes belongs here, in a function that is not generic.
 //!
-//! `client` talks to brokers, `reader` reads records, `dump` reads a node's files, `bench` is the load generator, and `failure` has the exit statuses.
+//! `client` talks to brokers, `reader` reads records, `lag` asks about groups, `dump` reads a node's files, `bench` is the load generator, and `failure` has the exit statuses.
 
 // This module comes first, so that its macros apply to all other modules.
 #[macro_use]
@@ -19,6 +19,7 @@ pub mod dump;
 pub mod durable;
 pub mod failure;
 pub mod http;
+pub mod lag;
 pub mod node_config;
 pub mod output;
 mod protection;

@@ -14,7 +14,6 @@ pub mod drill;
 pub mod features;
 pub mod fips;
 pub mod format;
-pub mod group_members;
 pub mod groups;
 mod health;
 pub mod host;

@@ -13,19 +13,16 @@ use crate::failure::{Failure, check};
 /// A number for each partition, by topic.
 pub type Offsets = BTreeMap<String, BTreeMap<i32, i64>>;
 
-/// The start offsets, and the number of records from there on that are not done.
-pub fn offsets_and_lags(cluster: &mut Cluster, group: &str) -> Result<(Offsets, Offsets), Failure> {
+/// The start offsets of the partitions that have one.
+pub fn start_offsets(cluster: &mut Cluster, group: &str) -> Result<Offsets, Failure> {
     let node = cluster.coordinator(group)?;
     let mut offsets = Offsets::new();
-    let mut lags = Offsets::new();
-    for ((topic, index), (start, lag)) in block_on(cluster.share_offsets(node, group))? {
-        for (all, number) in [(&mut offsets, start), (&mut lags, lag)] {
-            if number >= 0 {
-                all.entry(topic.clone()).or_default().insert(index, number);
-            }
+    for ((topic, index), (start, _)) in block_on(cluster.share_offsets(node, group))? {
+        if start >= 0 {
+            offsets.entry(topic).or_default().insert(index, start);
         }
     }
-    Ok((offsets, lags))
+    Ok(offsets)
 }
 
 /// Sets start offsets.

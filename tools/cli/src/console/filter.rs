@@ -1,5 +1,7 @@
 //! Which records a search finds. Invariant: it finds what is stored, and what a page shows.
 
+use std::borrow::Cow;
+
 use flowstone_batch::Record;
 
 use crate::decode::{Decoded, Form, hex_dump};
@@ -8,18 +10,18 @@ use crate::decode::{Decoded, Form, hex_dump};
 const PUNCTUATION: [char; 6] = ['{', '}', '[', ']', ',', ':'];
 
 /// What a record must have. An empty text matches all records.
-pub struct Filter<'a> {
+pub struct Filter {
     /// The whole key.
-    key: Wanted<'a>,
+    key: Wanted,
     /// A part of the key, of the value or of a header.
-    text: Wanted<'a>,
-    /// The earliest timestamp.
-    from_ms: Option<i64>,
+    text: Wanted,
 }
 
-impl<'a> Filter<'a> {
-    pub fn new(key: &'a str, text: &'a str, from_ms: Option<i64>) -> Self {
-        Self { key: Wanted::new(key), text: Wanted::new(text), from_ms }
+impl Filter {
+    /// A key is an id, so only the text may be in any case.
+    pub fn new(key: &str, text: &str, ignores_case: bool) -> Self {
+        let text = if ignores_case { Wanted::in_any_case(text) } else { Wanted::new(text) };
+        Self { key: Wanted::new(key), text }
     }
 
     pub fn matches(&self, record: &Record, [key, value]: &[Decoded; 2]) -> bool {
@@ -33,9 +35,7 @@ impl<'a> Filter<'a> {
                 || has_text(value, &Decoded::Plain)
                 || self.text.typed.contains('=') && self.text.is_in_json(&line())
         };
-        self.from_ms.is_none_or(|from| record.timestamp.0 >= from)
-            && (self.key.typed.is_empty()
-                || record.key.as_deref().is_some_and(|it| self.key.is(it, key)))
+        (self.key.typed.is_empty() || record.key.as_deref().is_some_and(|it| self.key.is(it, key)))
             && (self.text.typed.is_empty()
                 || has_text(record.key.as_deref(), key)
                 || has_text(record.value.as_deref(), value)
@@ -44,8 +44,10 @@ impl<'a> Filter<'a> {
 }
 
 /// A text of the search form, and what it may stand for.
-struct Wanted<'a> {
-    typed: &'a str,
+struct Wanted {
+    /// In lower case, if the case is ignored.
+    typed: String,
+    ignores_case: bool,
     /// As the content of a JSON string.
     escaped: String,
     /// As [`compact`] writes it, if it has JSON's punctuation.
@@ -54,19 +56,29 @@ struct Wanted<'a> {
     bytes: Option<Vec<u8>>,
 }
 
-impl<'a> Wanted<'a> {
-    fn new(typed: &'a str) -> Self {
+impl Wanted {
+    fn new(typed: &str) -> Self {
         let quoted = serde_json::Value::from(typed).to_string();
         let digits = typed.trim().trim_start_matches("0x").chars().filter(|it| !it.is_whitespace());
         let digits: Option<Vec<u32>> = digits.map(|digit| digit.to_digit(16)).collect();
         let digits = digits.filter(|all| !all.is_empty() && all.len() % 2 == 0);
         Self {
-            typed,
+            typed: typed.to_owned(),
+            ignores_case: false,
             escaped: quoted[1..quoted.len() - 1].to_owned(),
             compact: typed.contains(PUNCTUATION).then(|| compact(typed)),
             bytes: digits
                 .map(|all| all.chunks(2).map(|pair| (pair[0] * 16 + pair[1]) as u8).collect()),
         }
+    }
+
+    fn in_any_case(typed: &str) -> Self {
+        Self { ignores_case: true, ..Self::new(&typed.to_lowercase()) }
+    }
+
+    /// A text of a record, in the case of `typed`.
+    fn fold<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        if self.ignores_case { text.to_lowercase().into() } else { text.into() }
     }
 
     /// Whether it is the whole field. A decoded string needs no quotes.
@@ -87,7 +99,7 @@ impl<'a> Wanted<'a> {
     /// Whether it is a part of the field.
     fn is_in(&self, bytes: &[u8], decoded: &Decoded) -> bool {
         if let Ok(text) = str::from_utf8(bytes) {
-            if text.contains(self.typed) {
+            if self.fold(text).contains(&self.typed) {
                 return true;
             }
             // Most searches end here: a page shows this field with the same words.
@@ -96,23 +108,24 @@ impl<'a> Wanted<'a> {
             if is_shown_as_stored && self.compact.is_none() {
                 return false;
             }
-        } else if bytes.utf8_chunks().any(|chunk| chunk.valid().contains(self.typed)) {
+        } else if bytes.utf8_chunks().any(|chunk| self.fold(chunk.valid()).contains(&self.typed)) {
             return true;
         }
         match Form::of(bytes, decoded) {
-            Form::Json(json) => json.contains(&self.escaped) || self.is_in_json(&json),
-            text @ Form::Text(_) => text.into_text().contains(self.typed),
+            Form::Json(json) => self.fold(&json).contains(&self.escaped) || self.is_in_json(&json),
+            text @ Form::Text(_) => self.fold(&text.into_text()).contains(&self.typed),
             Form::Binary(bytes) => {
                 self.bytes.as_ref().is_some_and(|it| bytes.windows(it.len()).any(|part| part == it))
                     // Only such a text can be from the dump without being from the bytes.
-                    || self.typed.trim().contains(['.', ' ']) && words(&hex_dump(bytes)).contains(&words(self.typed))
+                    || self.typed.trim().contains(['.', ' ']) && words(&self.fold(&hex_dump(bytes))).contains(&words(&self.typed))
             }
         }
     }
 
     fn is_in_json(&self, json: &str) -> bool {
-        json.contains(self.typed)
-            || self.compact.as_ref().is_some_and(|it| compact(json).contains(it))
+        let json = self.fold(json);
+        json.contains(&self.typed)
+            || self.compact.as_ref().is_some_and(|it| compact(&json).contains(it))
     }
 }
 
@@ -167,6 +180,15 @@ mod tests {
                     "{text}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn a_text_may_be_in_any_case() {
+        let json = br#"{"City":"K\u00d6LN"}"#;
+        for text in ["k\u{f6}ln", "CITY", "\"city\": \"K"] {
+            assert!(Wanted::in_any_case(text).is_in(json, &Decoded::Plain), "{text}");
+            assert!(!Wanted::new(text).is_in(json, &Decoded::Plain), "{text}");
         }
     }
 

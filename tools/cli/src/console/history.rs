@@ -21,6 +21,12 @@ const TOPIC_POINTS_MAX: usize = 360;
 const PARTITION_POINTS_MAX: usize = 30;
 /// A topic without a sample for this time is forgotten.
 const KEPT_MS: i64 = 3_600_000;
+/// A rate holds for at most this long. A longer time without a sample is a gap: one sample has failed at least.
+pub const HOLD_MS: i64 = 19_000;
+/// The user of the samples that the console takes with its own login.
+pub const OWN_LOGIN: &str = "";
+/// The users that are remembered of a topic. For further users, the past traffic of a deleted topic is lost.
+const USERS_MAX: usize = 100;
 
 /// Records or bytes a second, by the time in milliseconds since 1970.
 pub type Rates = Vec<(i64, f32)>;
@@ -42,7 +48,7 @@ const COUNTED: [(Measure, Counter); 3] = [
 ];
 type Counter = fn(&TopicTraffic) -> i64;
 
-/// All users share it. A page takes from it only the topics that its user may describe.
+/// All users share it. A page takes from it only what its user has been allowed to describe.
 #[derive(Default)]
 pub struct History {
     tracks: Mutex<HashMap<(String, Uuid), Track>>,
@@ -52,6 +58,9 @@ pub struct History {
 #[derive(Default)]
 struct Track {
     sampled_ms: i64,
+    is_internal: bool,
+    /// When each user has last been told of the topic.
+    seen_ms: BTreeMap<String, i64>,
     rates: BTreeMap<Measure, VecDeque<(i64, f32)>>,
     partitions: BTreeMap<i32, PartitionTrack>,
 }
@@ -75,6 +84,7 @@ impl History {
         &self,
         cluster: &mut Cluster,
         serving: &[i32],
+        user: &str,
         is_wanted: impl Fn(&str) -> bool,
     ) -> BTreeMap<Place, i64> {
         let ends = survey::offsets(cluster, serving, &is_wanted, survey::END);
@@ -82,10 +92,10 @@ impl History {
         let mut tracks = self.tracks.lock().expect("no panic");
         for topic in cluster.topics().values().filter(|topic| is_wanted(&topic.name)) {
             let own = ends.range((topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX));
-            tracks
-                .entry(key(topic))
-                .or_default()
-                .note(now, own.map(|(place, end)| (place.1, *end)));
+            let track = tracks.entry(key(topic)).or_default();
+            track.is_internal = topic.internal;
+            track.note_user(now, user);
+            track.note(now, own.map(|(place, end)| (place.1, *end)));
         }
         tracks.retain(|_, track| now - track.sampled_ms < KEPT_MS);
         ends
@@ -108,36 +118,29 @@ impl History {
         true
     }
 
-    /// The sum of these topics.
-    pub fn of_topics<'a>(
-        &self,
-        measure: Measure,
-        topics: impl IntoIterator<Item = &'a Topic>,
-    ) -> Rates {
+    /// The sum of the topics that are not internal. A topic that `user` no longer sees counts for the time in which it was seen.
+    pub fn of_cluster(&self, measure: Measure, user: &str) -> Rates {
         let tracks = self.tracks.lock().expect("no panic");
-        let tracks: Vec<&Track> =
-            topics.into_iter().filter_map(|it| tracks.get(&key(it))).collect();
-        // The page of one topic adds samples that the other topics lack, so a rate holds until the next one.
-        let mut steps: BTreeMap<i64, f64> = BTreeMap::new();
-        for track in tracks {
-            let mut before = 0.0;
-            for (at, rate) in track.rates.get(&measure).into_iter().flatten() {
-                *steps.entry(*at).or_default() += f64::from(*rate) - before;
-                before = f64::from(*rate);
-            }
-        }
-        let sums = steps.into_iter().scan(0.0, |sum, (at, step)| {
-            *sum += step;
-            Some((at, sum.max(0.0) as f32))
+        let seen = tracks.values().filter(|track| !track.is_internal).filter_map(|track| {
+            // The counters are sampled a moment after the offsets.
+            let until = track.seen_ms.get(user)? + GAP_MIN.as_millis() as i64;
+            Some((track.rates.get(&measure)?, until))
         });
-        sums.collect()
+        sum(seen)
     }
 
-    /// The newest rate of one topic.
+    /// One topic.
+    pub fn of_topic(&self, measure: Measure, topic: &Topic) -> Rates {
+        let tracks = self.tracks.lock().expect("no panic");
+        let rates = tracks.get(&key(topic)).and_then(|track| track.rates.get(&measure));
+        rates.map_or_default(|rates| rates.iter().copied().collect())
+    }
+
+    /// The newest rate of one topic, unless it is out of date.
     pub fn latest(&self, measure: Measure, topic: &Topic) -> Option<f32> {
         let tracks = self.tracks.lock().expect("no panic");
-        let (_, rate) = tracks.get(&key(topic))?.rates.get(&measure)?.back()?;
-        Some(*rate)
+        let (at, rate) = tracks.get(&key(topic))?.rates.get(&measure)?.back()?;
+        (now_ms() - at <= HOLD_MS).then_some(*rate)
     }
 
     /// One partition.
@@ -148,17 +151,47 @@ impl History {
     }
 }
 
+/// Adds up the rates of topics, each until its last time. The page of one topic adds samples that the other topics lack, so a rate
+/// holds until the next one.
+fn sum<'a>(topics: impl Iterator<Item = (&'a VecDeque<(i64, f32)>, i64)>) -> Rates {
+    // By time: the change of the sum, and whether a sample was taken.
+    let mut steps: BTreeMap<i64, (f64, bool)> = BTreeMap::new();
+    for (rates, until) in topics {
+        for (place, (at, rate)) in rates.iter().enumerate().filter(|(_, (at, _))| *at <= until) {
+            let next = rates.get(place + 1).map_or(i64::MAX, |(next, _)| *next);
+            let step = steps.entry(*at).or_default();
+            *step = (step.0 + f64::from(*rate), true);
+            steps.entry(next.min(until.min(at + HOLD_MS) + 1)).or_default().0 -= f64::from(*rate);
+        }
+    }
+    let mut sum = 0.0;
+    let sums = steps.into_iter().filter_map(|(at, (change, is_sample))| {
+        sum += change;
+        is_sample.then_some((at, sum.max(0.0) as f32))
+    });
+    sums.collect()
+}
+
 /// A topic that is created again has another id.
 fn key(topic: &Topic) -> (String, Uuid) {
     (topic.name.clone(), topic.id)
 }
 
 impl Track {
+    fn note_user(&mut self, now: i64, user: &str) {
+        self.seen_ms.insert(user.to_owned(), now);
+        if self.seen_ms.len() > USERS_MAX {
+            let oldest = self.seen_ms.iter().min_by_key(|(_, at)| **at).map(|(it, _)| it.clone());
+            self.seen_ms.remove(&oldest.expect("there are users"));
+        }
+    }
+
+    /// A sample in which no leader has answered adds no rate.
     fn note(&mut self, now: i64, ends: impl Iterator<Item = (i32, i64)>) {
         if now - self.sampled_ms < GAP_MIN.as_millis() as i64 {
             return;
         }
-        let mut sum = 0.0;
+        let mut sum = None;
         for (index, end) in ends {
             let first = PartitionTrack { sampled_ms: now, end, rates: VecDeque::new() };
             let track = self.partitions.entry(index).or_insert(first);
@@ -168,10 +201,11 @@ impl Track {
                 push(&mut track.rates, (now, rate), PARTITION_POINTS_MAX);
                 track.sampled_ms = now;
                 track.end = end;
-                sum += rate;
+                *sum.get_or_insert(0.0) += rate;
             }
         }
-        if std::mem::replace(&mut self.sampled_ms, now) > 0 {
+        self.sampled_ms = now;
+        if let Some(sum) = sum {
             push(self.rates.entry(Measure::RecordsIn).or_default(), (now, sum), TOPIC_POINTS_MAX);
         }
     }
@@ -230,6 +264,35 @@ mod tests {
         (4..500).for_each(|at| track.note(at * 10_000, [(0, 600)].into_iter()));
         assert_eq!(track.rates[&Measure::RecordsIn].len(), 360);
         assert_eq!(track.partitions[&0].rates.len(), 30);
+    }
+
+    #[test]
+    fn a_sample_without_an_answer_is_no_rate_of_0() {
+        let mut track = Track::default();
+        track.note(10_000, [(0, 500)].into_iter());
+        track.note(20_000, [(0, 600)].into_iter());
+        track.note(30_000, [].into_iter());
+        assert_eq!(track.rates[&Measure::RecordsIn], [(20_000, 10.0)]);
+    }
+
+    #[test]
+    fn a_deleted_topic_keeps_its_past_traffic_for_those_who_saw_it() {
+        let history = History::default();
+        for (name, samples) in [("kept", 4), ("deleted", 3)] {
+            let mut track = Track::default();
+            for at in 1..=samples {
+                track.note_user(at * 10_000, "anna");
+                if name == "kept" || at <= 2 {
+                    track.note_user(at * 10_000, "bert");
+                }
+                track.note(at * 10_000, [(0, at * 100)].into_iter());
+            }
+            history.tracks.lock().unwrap().insert((name.to_owned(), Uuid(1)), track);
+        }
+        let seen_by = |user| history.of_cluster(Measure::RecordsIn, user);
+        assert_eq!(seen_by("anna"), [(20_000, 20.0), (30_000, 20.0), (40_000, 10.0)]);
+        assert_eq!(seen_by("bert"), [(20_000, 20.0), (30_000, 10.0), (40_000, 10.0)]);
+        assert_eq!(seen_by("carla"), []);
     }
 
     #[test]

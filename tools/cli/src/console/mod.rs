@@ -4,6 +4,7 @@
 //! no script, and load nothing from other hosts.
 
 mod access;
+mod copies;
 mod filter;
 mod history;
 mod pages;
@@ -69,6 +70,7 @@ struct Site<'a> {
     common: &'a Common,
     access: Access,
     history: History,
+    copies: copies::Copies,
     mirrors: Option<mirror::Status>,
     registry: RegistrySettings,
     brokers: reach::Brokers,
@@ -90,6 +92,7 @@ impl Console {
             common,
             access,
             history: History::default(),
+            copies: copies::Copies::default(),
             mirrors,
             registry,
             brokers: reach::Brokers::default(),
@@ -149,7 +152,7 @@ impl Site<'_> {
             std::iter::once(history::GAP_MIN).chain(std::iter::repeat(history::SAMPLE_EVERY))
         {
             if let Ok((mut cluster, serving)) = self.brokers.connect(self.common, &security) {
-                self.history.sample(&mut cluster, &serving, |_| true);
+                self.history.sample(&mut cluster, &serving, history::OWN_LOGIN, |_| true);
                 self.history.sample_counters(&mut cluster, &serving);
             }
             thread::sleep(pause);

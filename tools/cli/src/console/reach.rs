@@ -1,6 +1,6 @@
 //! Connects the client of a page. A broker that does not answer costs a page one short wait.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use flowstone_mirror::join_all;
 
 use crate::Common;
 use crate::client::{Cluster, Security, Sockets, addresses, avoid, block_on};
+use crate::doctor::some_of;
 use crate::failure::Failure;
 
 /// How long a broker may take to answer.
@@ -33,6 +34,11 @@ struct Probes {
 }
 
 impl Brokers {
+    /// Whether the cluster has ever answered. The addresses are right then.
+    pub fn are_known(&self) -> bool {
+        !self.0.lock().expect("no panic").is_empty()
+    }
+
     /// A new client with the metadata of all topics, and the node ids of the brokers that answer.
     pub fn connect(
         &self,
@@ -57,8 +63,9 @@ impl Brokers {
             probes.add(&[known, bootstrap].concat())?;
         }
         if probes.answering.is_empty() {
-            let (address, cause) = probes.silent.pop_first().expect("an address was tried");
-            return Err(Failure::Unreachable { address, cause });
+            let address = some_of(&Vec::from_iter(probes.silent.keys().cloned()));
+            let causes = Vec::from_iter(BTreeSet::from_iter(probes.silent.into_values()));
+            return Err(Failure::Unreachable { address, cause: causes.join("; ") });
         }
         let client = |probes: &Probes| -> Result<Cluster, Failure> {
             let timeout = if probes.silent.is_empty() { long } else { probes.timeout };

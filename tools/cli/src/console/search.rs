@@ -3,6 +3,7 @@
 //! It does no I/O. Invariant: the pages of a search have each matching record once.
 
 use std::collections::BTreeMap;
+use std::iter::once;
 use std::ops::ControlFlow;
 
 use flowstone_batch::Record;
@@ -23,13 +24,16 @@ pub struct Search<T> {
     partitions: BTreeMap<i32, Partition>,
     /// The lowest partition that no page has begun.
     rest: i32,
-    has_rest: bool,
+    /// The offsets of the partitions from there on.
+    rest_offsets: i64,
     /// The earliest matches, by time, partition and offset.
     matches: BTreeMap<(i64, i32, i64), T>,
     /// The records that were read.
     pub records: u64,
     /// The bytes of their fields, after decompression.
     pub bytes: u64,
+    /// Whether records were deleted before the search could read them.
+    pub has_lost: bool,
 }
 
 struct Partition {
@@ -59,6 +63,8 @@ impl<T> Search<T> {
             positions.insert(*index, *start);
             rest = index + 1;
         }
+        let is_lost = |(index, offset)| ranges.get(index).is_some_and(|(start, _)| offset < start);
+        let has_lost = positions.iter().any(is_lost);
         let partitions = positions.into_iter().filter_map(|(index, offset)| {
             let (start, end) = *ranges.get(&index)?;
             Some((
@@ -67,8 +73,16 @@ impl<T> Search<T> {
             ))
         });
         let partitions = partitions.collect();
-        let has_rest = waiting.next().is_some();
-        Some(Self { partitions, rest, has_rest, matches: BTreeMap::new(), records: 0, bytes: 0 })
+        let rest_offsets = waiting.map(|(_, (start, end))| end - start).sum();
+        Some(Self {
+            partitions,
+            rest,
+            rest_offsets,
+            matches: BTreeMap::new(),
+            records: 0,
+            bytes: 0,
+            has_lost,
+        })
     }
 
     /// The partition that is furthest behind, and its offset. `None` if no further record can get onto the page.
@@ -119,12 +133,28 @@ impl<T> Search<T> {
 
     /// Where the next page continues. `None` if the search is complete.
     pub fn cursor(&self) -> Option<String> {
-        let open = self.partitions.iter().filter_map(|(index, it)| {
-            let offset = it.left_out.unwrap_or(it.position);
-            (offset < it.end).then(|| format!(".{index}-{offset}"))
-        });
-        let open: String = open.collect();
-        (self.has_rest || !open.is_empty()).then(|| format!("{}{open}", self.rest))
+        let open = self.open().map(|(index, offset, _)| format!(".{index}-{offset}"));
+        (self.unread() > 0).then(|| once(self.rest.to_string()).chain(open).collect())
+    }
+
+    /// The offsets that later pages have to read.
+    pub fn unread(&self) -> i64 {
+        self.open().map(|(_, offset, it)| it.end - offset).sum::<i64>() + self.rest_offsets
+    }
+
+    /// Whether each partition that is left has had a record of this time or later, and no match of it waits for the next page.
+    pub fn has_passed(&self, time_ms: i64) -> bool {
+        let has_passed = |it: &Partition| it.time_ms >= time_ms && it.left_out.is_none();
+        self.rest_offsets == 0 && self.open().all(|(.., it)| has_passed(it))
+    }
+
+    /// The partitions that the next page continues, each with its offset.
+    fn open(&self) -> impl Iterator<Item = (i32, i64, &Partition)> {
+        let all = self
+            .partitions
+            .iter()
+            .map(|(index, it)| (*index, it.left_out.unwrap_or(it.position), it));
+        all.filter(|(_, offset, it)| *offset < it.end)
     }
 
     fn has_room(&self, place: (i64, i32, i64)) -> bool {
@@ -152,6 +182,15 @@ mod tests {
             value: (offset % 3 == 0).then(|| b"\xffa needle".to_vec().into()),
             headers: Headers::default(),
         }
+    }
+
+    #[test]
+    fn a_page_knows_what_is_unread_and_what_is_lost() {
+        let ranges = BTreeMap::from([(0, (40, 100)), (1, (0, 7))]);
+        let first = Search::<()>::new(&ranges, "").unwrap();
+        assert_eq!((first.unread(), first.has_lost), (67, false));
+        let after_trim = Search::<()>::new(&ranges, "2.0-30").unwrap();
+        assert_eq!((after_trim.unread(), after_trim.has_lost), (60, true));
     }
 
     #[test]

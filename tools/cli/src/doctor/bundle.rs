@@ -110,7 +110,11 @@ fn describe(cluster: &ClusterFacts) -> Value {
     }
     let mut groups = Table::new(&["group", "members", "lag"]);
     for group in &cluster.groups {
-        groups.push([json!(group.name), json!(group.members), json!(group.lag)]);
+        groups.push([
+            json!(group.name),
+            json!(group.member_count()),
+            json!(group.lag().records.value()),
+        ]);
     }
     let values = |settings: &BTreeMap<String, Setting>| {
         let values = settings.iter().map(|(key, setting)| (key.clone(), json!(setting.value)));

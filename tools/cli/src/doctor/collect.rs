@@ -6,35 +6,34 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use flowstone_config::{Config, File, Source};
-use flowstone_health::log_directories_of;
 use flowstone_health::quorum::Description;
+use flowstone_health::{GROUPS_CHECK, log_directories_of};
 use flowstone_types::AclPermission;
-use flowstone_wire::messages::{DescribeClusterRequest, DescribeLogDirsRequest, ListGroupsRequest};
+use flowstone_wire::messages::{DescribeClusterRequest, DescribeLogDirsRequest};
 use flowstone_wire::nodes::{Node, Nodes};
 use flowstone_wire::symptoms::Symptoms;
 
 use super::{
-    Broker, Certificate, ClusterFacts, Disk, Facts, FileProblem, Grant, Group, Instead, LogDir,
-    NodeFile, Quorum, Service, Setting, Target, Topic, certificates, secrets, target,
+    Broker, Certificate, ClusterFacts, Disk, Facts, FileProblem, Grant, Instead, LogDir, NodeFile,
+    Quorum, Service, Setting, Target, Topic, certificates, secrets, target,
 };
 use crate::BOOTSTRAP;
 use crate::client::{Cluster, Security};
 use crate::commands::configs::{self, ResourceKind};
 use crate::commands::format::examine;
-use crate::commands::groups::members_and_lag;
+use crate::commands::partitions::moves::in_progress;
 use crate::commands::produce::now_ms;
 use crate::commands::{self, acls};
 use crate::failure::{Failure, check};
 use crate::host::{self, Root};
+use crate::lag::Question;
 use crate::node_config::OUTSIDE;
 
 /// How long one answer may take: a sick cluster has many that do not come.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
-/// How long to look at consumer groups, of which there may be thousands.
-const GROUPS_TIME_MAX: Duration = Duration::from_secs(15);
 /// The keys of topics that the rules look at.
 const TOPIC_KEYS: [&str; 10] = [
     "cleanup.policy",
@@ -81,7 +80,7 @@ pub fn collect(sources: &Sources) -> Facts {
     let (address, cluster, instead) = match target {
         Target::Broker(address) => {
             let cluster = Cluster::connect(&address, timeout, sources.security.clone());
-            let cluster = cluster.and_then(|mut cluster| ask(&mut cluster, GROUPS_TIME_MAX));
+            let cluster = cluster.and_then(|mut cluster| ask(&mut cluster));
             (address, cluster.map_err(|failure| reason(&failure)), None)
         }
         Target::Controller(address) => {
@@ -285,8 +284,8 @@ pub fn ask_quorum(controller: &mut Cluster) -> Result<ClusterFacts, Failure> {
     })
 }
 
-/// What [`ask_availability`] gives, and the brokers' configs, the ACLs, and as many groups as `groups_time` allows.
-pub fn ask(cluster: &mut Cluster, groups_time: Duration) -> Result<ClusterFacts, Failure> {
+/// What [`ask_availability`] gives, and the brokers' configs, the ACLs, the moves and the groups.
+pub fn ask(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
     // The diagnosis allows a voter a long silence, so it need not wait for the next fetch of each.
     let mut facts = availability(cluster, commands::quorum::describe)?;
     let mut unanswered = std::mem::take(&mut facts.unanswered);
@@ -311,8 +310,9 @@ pub fn ask(cluster: &mut Cluster, groups_time: Duration) -> Result<ClusterFacts,
             Err(failure) => note("ACLs", &failure),
         }
     }
-    facts.groups = groups(cluster, &facts.serving(), groups_time, &mut note);
     facts.unanswered = unanswered;
+    add_moves(cluster, &mut facts);
+    add_groups(cluster, &mut facts);
     Ok(facts)
 }
 
@@ -397,46 +397,31 @@ fn disks(cluster: &mut Cluster, broker: i32) -> Result<(Vec<Disk>, Symptoms), Fa
     Ok((Disk::all_of(broker, &response), Symptoms::of(&response).unwrap_or_default()))
 }
 
-/// Looks at as many groups as there is time for; notes what was left out.
-fn groups(
-    cluster: &mut Cluster,
-    brokers: &[i32],
-    time: Duration,
-    note: &mut impl FnMut(&str, &Failure),
-) -> Vec<Group> {
-    let until = Instant::now() + time;
-    let mut groups = Vec::new();
-    for &broker in brokers {
-        let listed = cluster.call(broker, |_| ListGroupsRequest::default()).and_then(|response| {
-            check(|| format!("broker {broker}"), response.error_code, None)?;
-            Ok(response.groups)
-        });
-        let listed = listed.unwrap_or_else(|failure| {
-            note("consumer groups", &failure);
-            Vec::new()
-        });
-        for (at, group) in listed.iter().enumerate() {
-            if Instant::now() > until {
-                let left = listed.len() - at;
-                let why =
-                    format!("{left} groups of broker {broker} were left out for lack of time");
-                note("consumer groups", &Failure::Usage(why));
-                break;
-            }
-            let name = group.group_id.to_string();
-            match members_and_lag(cluster, &name) {
-                Ok((members, lag)) => {
-                    let is_described = !["share", "streams"]
-                        .iter()
-                        .any(|it| group.group_type.eq_ignore_ascii_case(it));
-                    let members = is_described.then_some(members);
-                    groups.push(Group { name, members, lag });
-                }
-                Err(failure) => note(&format!("consumer group {name}"), &failure),
-            }
-        }
+/// Asks only if nothing else explains the replicas that are not in sync. The request would wait for a lost controller.
+fn add_moves(cluster: &mut Cluster, facts: &mut ClusterFacts) {
+    let mut partitions = facts.topics.iter().flat_map(|topic| &topic.partitions);
+    if partitions.any(|it| it.isr.len() < it.replicas.len())
+        && facts.brokers.iter().all(Broker::serves)
+        && facts.quorum.as_ref().is_some_and(|quorum| quorum.leader >= 0)
+    {
+        let moves = in_progress(cluster).unwrap_or_default().into_iter();
+        facts.adding = moves.map(|(place, change)| (place, change.added().collect())).collect();
     }
-    groups
+}
+
+/// Also notes the groups and the lags that are missing.
+fn add_groups(cluster: &mut Cluster, facts: &mut ClusterFacts) {
+    let silent = facts.brokers.iter().filter(|broker| broker.reached.is_err());
+    let silent: Vec<i32> = silent.map(|broker| broker.id).collect();
+    let missing: Vec<String> = match (Question { silent: &silent, ..Question::ALL }).ask(cluster) {
+        Ok(answer) => {
+            let missing = answer.gaps().map(ToString::to_string).chain(answer.doubts()).collect();
+            facts.groups = answer.groups;
+            missing
+        }
+        Err(failure) => vec![reason(&failure)],
+    };
+    facts.unanswered.extend(missing.iter().map(|why| format!("{GROUPS_CHECK}: {why}")));
 }
 
 #[cfg(test)]

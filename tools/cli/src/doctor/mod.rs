@@ -18,8 +18,8 @@ mod target;
 pub use bundle::write as write_bundle;
 pub use collect::{Sources, ask, ask_availability, ask_nodes, ask_quorum, ask_settings, collect};
 pub use flowstone_health::{
-    Broker, ClusterFacts, Disk, Grant, Group, Quorum, Setting, Topic, Voter, can_stop,
-    diagnose_cluster, health, health_for_maintenance, host_of, nodes_of_rack, some_of,
+    Broker, ClusterFacts, Disk, Grant, Quorum, Setting, Topic, Voter, can_stop, diagnose_cluster,
+    health, health_for_maintenance, host_of, nodes_of_rack, some_of,
 };
 pub use target::{Target, of_node};
 

@@ -87,6 +87,22 @@ fn certificate(seconds_left: i64) -> Vec<Certificate> {
     certificates::parse(&format!("# TYPE {name} gauge\n{name}{{listener=\"SSL\"}} {end}\n"), NOW)
 }
 
+fn billing(members: usize, lag: i64) -> crate::lag::Group {
+    use crate::lag::{Group, Log, Member, Progress};
+    let partition = Progress {
+        committed: Some(0),
+        reader: (members > 0).then_some(0),
+        log: Some(Log { start: 0, end: lag, stable_end: None }),
+        ..Progress::default()
+    };
+    Group {
+        name: "billing".to_owned(),
+        members: Some(vec![Member::default(); members]),
+        partitions: Some(vec![partition]),
+        ..Group::default()
+    }
+}
+
 /// Three brokers with one topic, seen from the host of the first, and three controllers.
 fn healthy() -> Facts {
     let disk = |broker| Disk {
@@ -105,7 +121,8 @@ fn healthy() -> Facts {
             quorum: Some(Quorum { leader: 7, voters: vec![voter(7), voter(8), voter(9)] }),
             topics: vec![topic("orders")],
             disks: vec![disk(1), disk(2), disk(3)],
-            groups: vec![Group { name: "billing".to_owned(), members: Some(2), lag: 7 }],
+            groups: vec![billing(2, 7)],
+            adding: BTreeMap::new(),
             grants: Some(vec![grant("User:shop", "*"), grant("User:*", "10.0.0.2")]),
             nodes: BTreeMap::new(),
             broken: BTreeMap::new(),
@@ -286,11 +303,7 @@ fn each_wrong_node_and_cluster_is_found_and_named() {
             "broker 3 /data: 100 % full, 8",
         ),
         (
-            |it| {
-                let group = &mut cluster(it).groups[0];
-                group.members = Some(0);
-                group.lag = 20_000;
-            },
+            |it| cluster(it).groups = vec![billing(0, 20_000)],
             "consumer groups",
             Warning,
             "billing: 20000 records behind, without consumers",
@@ -309,6 +322,42 @@ fn each_wrong_node_and_cluster_is_found_and_named() {
         ),
     ];
     check_cases(diagnose, &[], cases);
+}
+
+#[test]
+fn groups_that_are_not_known_are_not_said_to_keep_up() {
+    let mut facts = healthy();
+    let keep_up = |facts: &Facts| diagnose(facts).iter().any(|it| it.found == "all keep up");
+    assert!(keep_up(&facts));
+    cluster(&mut facts).unanswered.push("consumer groups: broker 2 is silent".to_owned());
+    assert!(!keep_up(&facts));
+}
+
+#[test]
+fn the_new_replica_of_a_move_is_no_slow_broker() {
+    let mut facts = healthy();
+    cluster(&mut facts).topics[0].partitions[0].replicas.push(4);
+    let has = |facts: &Facts, check| problems(diagnose(facts)).iter().any(|it| it.check == check);
+    assert_eq!([has(&facts, "replicas"), has(&facts, "moves")], [true, false]);
+    cluster(&mut facts).adding.insert(("orders".to_owned(), 0), vec![4]);
+    assert_eq!([has(&facts, "replicas"), has(&facts, "moves")], [false, true]);
+    cluster(&mut facts).topics[0].partitions[0].isr.pop();
+    assert_eq!([has(&facts, "replicas"), has(&facts, "moves")], [true, true]);
+}
+
+#[test]
+fn a_silent_broker_that_is_back_is_said_to_be_in_sync() {
+    use flowstone_wire::symptoms::{Kind, Symptom};
+    let mut facts = healthy();
+    cluster(&mut facts)
+        .symptoms
+        .push(Symptom { kind: Kind::SilentBroker as i8, ..Symptom::default() });
+    let advice = |facts: &Facts| {
+        diagnose(facts).into_iter().find(|it| it.check == "silent brokers").unwrap().advice
+    };
+    assert!(advice(&facts).starts_with("The broker is in sync again."));
+    cluster(&mut facts).topics[0].partitions[0].isr.pop();
+    assert!(advice(&facts).contains("If it is down, start it."));
 }
 
 #[test]

@@ -1,7 +1,9 @@
 """`flowstone console` as a child process."""
 
 import base64
+import html
 import json
+import re
 import ssl
 import subprocess
 import urllib.error
@@ -44,3 +46,22 @@ def shows(url: str, *texts: str) -> str:
         return body if all(text in body for text in texts) else None
 
     return str(until(page, what=f"{texts} at {url}"))
+
+
+def text_of(markup: str) -> str:
+    """The text without its tags."""
+    return html.unescape(re.sub("<[^>]*>", "", markup))
+
+
+def rows(page: str, table: str) -> list[dict[str, str]]:
+    """The texts in the table of this class, by the titles of their columns. Empty if the page has no such table."""
+    found = re.search(f'<table class="{table}">(.*?)</table>', page, re.DOTALL)
+    lines = re.findall("<tr[^>]*>(.*?)</tr>", found[1] if found else "", re.DOTALL)
+    cells = [[text_of(cell) for cell in re.findall("<t[hd][^>]*>(.*?)</t[hd]>", line, re.DOTALL)] for line in lines]
+    return [dict(zip(cells[0], line, strict=True)) for line in cells[1:]]
+
+
+def link(page: str, title: str) -> str | None:
+    """Where the first link with this text leads."""
+    found = re.search(f'<a href="([^"]*)"[^>]*>{title}</a>', page)
+    return html.unescape(found[1]) if found else None

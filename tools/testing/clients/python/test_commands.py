@@ -7,11 +7,12 @@ import subprocess
 import time
 
 import pytest
+from confluent_kafka import TopicPartition
 from harness import broker as brokers
-from harness import transactions
+from harness import groups, transactions
 from harness.certificates import Authority
 from harness.command import Command
-from harness.console import console, get
+from harness.console import console, get, rows
 from harness.places import free_port
 from harness.until import HANG_SECONDS, until
 
@@ -209,16 +210,22 @@ def test_a_profile_overrides_the_environment_but_not_the_command_line(node, tmp_
     assert "there is no profile plant" in flowstone.fails("--profile plant cluster id", 2)
 
 
+def console_keys(folder):
+    """The file for --tls-config, and what a browser needs to trust it."""
+    authority = Authority(folder)
+    keys = folder / "console.properties"
+    keys.write_text("".join(f"{key}={value}\n" for key, value in authority.sign("console", "/CN=console", "IP:127.0.0.1").keys().items()))
+    tls = ssl.create_default_context(cafile=authority.certificate)
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return keys, tls
+
+
 def test_the_console_shows_each_user_what_the_acls_allow(node, admin, name, tmp_path):
     admin("users set carla", "secret\n")
     for topic in (f"{name}-own", f"{name}-other"):
         admin(f"topics create {topic}")
     admin(f"acls add --principal User:carla --operation Describe --topic {name}-own")
-    authority = Authority(tmp_path)
-    keys = tmp_path / "console.properties"
-    keys.write_text("".join(f"{key}={value}\n" for key, value in authority.sign("console", "/CN=console", "IP:127.0.0.1").keys().items()))
-    tls = ssl.create_default_context(cafile=authority.certificate)
-    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    keys, tls = console_keys(tmp_path)
     with console(client(node, "carla", "secret"), "--tls-config", str(keys)) as url:
         assert get(f"{url}topics", None, tls)[0] == 401, "the login of --command-config is not used"
         until(lambda: get(f"{url}topics", "carla:wrong", tls)[0] == 401)
@@ -226,6 +233,44 @@ def test_the_console_shows_each_user_what_the_acls_allow(node, admin, name, tmp_
         assert f"{name}-other" not in page
         assert admin.run(f"produce {name}-own -p 0", "private\n").returncode == 0
         until(lambda: "TOPIC_AUTHORIZATION_FAILED" in get(f"{url}records?topic={name}-own", "carla:secret", tls)[1])
+
+
+def test_the_console_shows_no_topic_group_or_client_of_another_team(node, admin, name, tmp_path):
+    own, secret = f"{name}-own", f"{name}-secret"
+    admin("users set dora", "secret\n")
+    for topic in own, secret:
+        admin(f"topics create {topic} -p 1")
+        groups.fill(node.bootstrap, topic, [70] * 3)
+    admin(f"acls add --principal User:dora --operation Describe --topic {own} --group {own} --prefixed")
+    groups.commit(node.bootstrap, f"{own}-stopped", secret, {0: 0})
+    members = [
+        groups.member(node.bootstrap, f"{own}-classic", [own, secret]),
+        groups.member(node.bootstrap, f"{own}-modern", [own, secret], {"group.protocol": "consumer"}),
+        groups.member(node.bootstrap, secret, [own], {"client.id": secret}),
+    ]
+    for member in members:
+        member.commit(offsets=[TopicPartition(it.topic, 0, 1) for it in member.assignment()], asynchronous=False)
+    keys, tls = console_keys(tmp_path)
+    dora = client(node, "dora", "secret")
+    with console(dora, "--tls-config", str(keys)) as url:
+
+        def page(path, text):
+            return until(lambda: text in (page := get(url + path, "dora:secret", tls)[1]) and page, what=f"{text} at {path}")
+
+        def lags():
+            return {row["Group"].removeprefix(own): row["Lag in records"] for row in rows(page("groups", "Lag in records"), "groups")}
+
+        until(lambda: lags() == {"-classic": "2", "-modern": "2", "-stopped": "0"})
+        pages = {"?checks=1": "Brokers that serve", "topics": own, "groups": own, f"clients?name={own}": f"{own}-classic", "broker?id=1": "Broker 1"}
+        pages |= {f"group?name={own}-{group}": "Lag in records" for group in ("classic", "modern", "stopped")}
+        for path, text in pages.items():
+            assert secret not in page(path, text), path
+        assert "<table" not in page(f"group?name={secret}", "GROUP_AUTHORIZATION_FAILED")
+        assert "<table" not in page(f"search?name={secret}&text=", "UNKNOWN_TOPIC_OR_PARTITION")
+    listed = dora.run("groups list")
+    assert (listed.returncode, f"{own}-classic" in listed.stdout, secret in listed.stdout + listed.stderr) == (0, True, False)
+    for member in members:
+        member.close()
 
 
 @pytest.mark.skipif(brokers.chosen() is brokers.Kafka, reason="the log filter is Flowstone's")

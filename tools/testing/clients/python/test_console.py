@@ -8,13 +8,15 @@ import shutil
 import signal
 import subprocess
 import time
-from urllib.parse import quote
+from contextlib import ExitStack
+from urllib.parse import quote, urljoin
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
+from harness import browser
 from harness.broker import Kafka, chosen
 from harness.command import Command
-from harness.console import console, get, shows
+from harness.console import console, get, link, shows
 from harness.dev_cluster import dev_cluster
 from harness.mirror import Mirror
 from harness.site import Site
@@ -45,7 +47,7 @@ def marked(broker, name):
 
 def pages(url, topic, group):
     names = [f"groups?filter={topic}", f"group?name={quote(group)}", f"records?topic={topic}", f"topics?filter={quote(MARKUP)}"]
-    return [url + it for it in [*names, f"search?name={topic}&text=script", f"clients?name={topic}"]]
+    return [url + it for it in [*names, f"search?name={topic}&text=onerror", f"clients?name={topic}"]]
 
 
 def test_pages_show_lag_in_time_and_markup_as_text(marked):
@@ -123,9 +125,7 @@ def test_the_token_is_needed_and_other_addresses_need_tls(broker):
 
 def in_browser(page, folder, *options):
     """The document, once Chromium has loaded the page."""
-    quiet = ["--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic", "--disable-gpu"]
-    as_root = ["--no-sandbox"] if folder.stat().st_uid == 0 else []
-    words = ["chromium", "--headless", *quiet, *as_root, f"--user-data-dir={folder}", *options, "--dump-dom", page]
+    words = ["chromium", *browser.options(folder), *options, "--dump-dom", page]
     return subprocess.run(words, capture_output=True, text=True, check=True).stdout
 
 
@@ -163,7 +163,7 @@ def test_a_browser_searches_a_million_records(new_broker, tmp_path):
             document = in_browser(url + html.unescape(links[0]), tmp_path)
             assert " - Flowstone</title>" in document
             assert "<img" not in document
-            found += map(int, re.findall(r'\n  "id": (\d+),\n  "note": "&lt;script', document))
+            found += map(int, re.findall(r'\n  "id": (\d+),\n  "note": "<mark>&lt;script', document))
             links = re.findall(r'href="([^"]+)">Continue', document)
         assert "The search is complete" in document
         assert sorted(found) == list(marked)
@@ -180,7 +180,19 @@ def test_a_move_and_the_acls_of_a_topic_are_shown(tmp_path):
         flowstone("acls add --principal User:shop --operation Read --topic ord --prefixed")
         assert "User:other" not in shows(f"{url}clients?name=orders", "User:shop", "flowstone-cli")
         flowstone("partitions move orders --replicas 2 --throttle 10kB --yes")
-        shows(f"{url}moves", "Moves in progress: 1", "<td>1</td><td>2</td>", " of 20.0 MB")
+        shows(f"{url}moves", "Moves in progress: 1", "<td>1</td><td>2</td>", " of 20.0 MB", ">10.0 kB/s<", 'http-equiv="refresh"')
+        until(lambda: re.search(r'B/s</td><td class="n">10.0 kB/s', get(f"{url}moves")[1]), what="the rate")
+        assert "down or slow" not in shows(url, "A move copies them to new replicas")
+
+
+@pytest.mark.skipif(chosen() is Kafka, reason="the cluster is Flowstone's")
+def test_an_outage_names_all_brokers_and_no_other_address(tmp_path):
+    with ExitStack() as stack:
+        with dev_cluster(tmp_path) as (addresses, _):
+            url = stack.enter_context(console(Command(addresses.split(",")[0])))
+            opened = link(shows(url, "3 of 3"), r"Show the checks that pass: \d+")
+            shows(urljoin(url, opened), "leaders: each partition has one", 'http-equiv="refresh"')
+        assert "-b HOST" not in shows(url, *addresses.split(","), "Start the brokers")
 
 
 @pytest.mark.timing
@@ -239,7 +251,7 @@ def test_the_page_of_mirrors_shows_what_is_not_copied_yet(broker, new_broker, na
     clusters = {"a": {"bootstrap.servers": broker.bootstrap}, "b": {"bootstrap.servers": target.bootstrap}}
     mirror = Mirror(tmp_path / "mm2.properties", clusters, {"a->b.enabled": "true", "a->b.topics": name})
     with console(source, "--mirror-config", str(mirror.file)) as url:
-        shows(f"{url}mirrors?filter={name}", f"<td>a-&gt;b</td><td>{name}</td>", ">new<", "<b>3</b>")
+        shows(f"{url}mirrors?filter={name}", f"<td>a-&gt;b</td><td><mark>{name}</mark></td>", ">new<", "<b>3</b>")
         mirror.file.unlink()
         shows(f"{url}mirrors", "mm2.properties", "finding wrong")
     assert "cannot be used with" in source.fails("console --mirror-config a --tls-config b", 2)

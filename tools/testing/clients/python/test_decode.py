@@ -105,14 +105,15 @@ def test_a_busy_registry_is_asked_again_and_a_group_skips_no_record(broker, regi
 
 def test_the_console_finds_each_line_that_it_shows(flowstone, topic):
     with console(flowstone) as url:
-        page = shows(f"{url}records?topic={topic}", "K\u00f6ln", "00 00 00 00 02 ff", *(f"Not decoded: {why}" for why in DAMAGED.values()))
+        page = shows(f"{url}records?topic={topic}", "K\u00f6ln", "00 00 00 00 02 ff", *(f"Not decoded: {why}" for why in list(DAMAGED.values())[:2]))
+        assert page.count("Not decoded") == 2, "a binary value without the id of a schema is plain"
         assert not re.search("<b>\U0001f600|[\x1b\u202e]", page)
         for offset in 0, 3, 8, 13:
             single = shows(f"{url}records?topic={topic}&offset={offset}&single=1", 'class="single"')
             lines = html.unescape(re.findall('<code class="[^"]*block">(.*?)</code>', single, re.DOTALL)[-1]).splitlines()
             for text in " ".join(lines), max(lines, key=len):
                 shows(f"{url}search?name={topic}&text={quote(text)}", f"offset={offset}&amp;single=1")
-        shows(f"{url}search?name={topic}&text=BANNED", "<b>2 matches", "searched as they are stored: 3", "The search is complete")
+        shows(f"{url}search?name={topic}&text=BANNED", "<b>2 matches", "searched as they are stored: 2", "The search is complete")
         shows(f"{url}search?name={topic}&key=order-7", f"<b>{len(CASES)} matches")
         shows(f"{url}search?name={topic}&key=0x0000010000000000", "<b>1 match")
 

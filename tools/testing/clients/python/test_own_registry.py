@@ -206,13 +206,16 @@ def test_the_console_shows_subjects_as_text(served, name):
         flowstone(f"schemas register {subject} -", record("Shown", *({"name": "a", "type": "string", "default": it} for it in fields)))
     with console(flowstone) as url:
         pages = [
-            shows(f"{url}schemas?filter=img", "&lt;img"),
+            shows(f"{url}schemas?filter=img", "&lt;<mark>img</mark>"),
             shows(f"{url}topic-schemas?name={name}", f'href="subject?name={name}-value"', "reports invalid values"),
             shows(f"{url}subject?name={name}-value", "<ins", "version 2 can read records of version 1", "&lt;img", "reports invalid values"),
             shows(f"{url}subject?name=%3Cimg/src%3Dx%3E", f'href="topic-schemas?name={name}"'),
         ]
         assert "<img" not in "".join(pages)
         assert get(f"{url}subject?name=none")[0] == 400
+        flowstone(f"schemas register {name}-com.acme.Paid -", record("Paid"))
+        for page in "schemas?filter=acme.paid", f"subject?name={name}-com.acme.Paid":
+            shows(url + page, f'href="topic-schemas?name={name}"')
 
 
 def test_a_topic_of_another_registry_is_checked_taken_over_and_given_back(tmp_path, request):

@@ -20,6 +20,8 @@ use crate::failure::{Failure, check};
 
 /// `endpoint_type` of controllers in DescribeCluster (KIP-919).
 pub const CONTROLLERS: i8 = 2;
+/// From this version on, DescribeCluster can list fenced brokers (KIP-1073).
+const FENCED_SINCE: i16 = 2;
 
 /// The cluster behind some bootstrap addresses. [`flowstone_client::Cluster`] describes its calls.
 pub struct Cluster(flowstone_client::Cluster<Sockets>);
@@ -165,6 +167,15 @@ impl Cluster {
         let all = response.brokers.iter();
         let addresses = all.map(|it| (it.broker_id.0, address(&it.host, it.port as u16))).collect();
         Ok(Controllers { active: response.controller_id.0, addresses })
+    }
+
+    /// The node ids of the fenced brokers, which are in no metadata. Brokers before Kafka 4.0 do not tell them.
+    pub fn fenced_brokers(&mut self) -> Result<Vec<i32>, Failure> {
+        let response = self.call_any(|version| {
+            DescribeClusterRequest::default().with_include_fenced_brokers(version >= FENCED_SINCE)
+        })?;
+        check(|| "brokers".to_owned(), response.error_code, response.error_message.as_deref())?;
+        Ok(response.brokers.iter().filter(|it| it.is_fenced).map(|it| it.broker_id.0).collect())
     }
 
     /// Asks the node at this address, on a further connection.

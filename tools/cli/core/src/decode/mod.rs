@@ -43,6 +43,8 @@ pub struct Decoder {
     lookups: usize,
     asked_at: Instant,
     wait_max: Duration,
+    /// Whether a binary value without the id of a schema is a failure.
+    expects_schemas: bool,
     /// The time of all requests.
     pub waited: Duration,
     /// The keys and values that have failed.
@@ -57,6 +59,7 @@ impl Decoder {
     /// It asks for no further schema once its requests have taken `wait_max`.
     pub fn new(settings: RegistrySettings, topic: &str, wait_max: Duration) -> Self {
         Self {
+            expects_schemas: settings.has_url(),
             settings,
             topic: topic.to_owned(),
             registry: None,
@@ -72,6 +75,12 @@ impl Decoder {
         }
     }
 
+    /// For a caller that shows all topics with one registry. Some of them have binary values without schemas.
+    #[must_use]
+    pub fn with_plain_binary(self) -> Self {
+        Self { expects_schemas: false, ..self }
+    }
+
     /// The key and the value.
     pub fn record(&mut self, record: &Record) -> [Decoded; 2] {
         [Part::Key, Part::Value].map(|part| self.part(record, part))
@@ -85,7 +94,7 @@ impl Decoder {
             self.unanswered.clear();
             self.lookups = 0;
         }
-        let expects_schema = self.settings.has_url() && part == Part::Value;
+        let expects_schema = self.expects_schemas && part == Part::Value;
         // A key of the type long begins like an id, from 2^24 on.
         let is_long =
             part == Part::Key && part.of(record).is_some_and(|key| key.len() == size_of::<i64>());

@@ -6,8 +6,8 @@ use flowstone_config::Source;
 use flowstone_wire::ErrorCode;
 use serde_json::json;
 
-use super::by_topic;
 use super::moves::{Changes, in_progress};
+use super::{Place, by_topic};
 use crate::Common;
 use crate::client::{Cluster, until};
 use crate::commands::change::report;
@@ -47,6 +47,29 @@ pub fn rates(cluster: &mut Cluster) -> Result<Rates, Failure> {
         }
     }
     Ok(rates)
+}
+
+/// The lowest rate that holds back each throttled move: of its leader, or of a new replica. The cluster's metadata must be fresh.
+pub fn of_moves(cluster: &mut Cluster, moves: &Changes) -> Result<BTreeMap<Place, u64>, Failure> {
+    if moves.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let rates = rates(cluster)?;
+    let names = Vec::from_iter(BTreeSet::from_iter(moves.keys().map(|(topic, _)| topic.clone())));
+    let lists = configs::of_topics(cluster, &names, &REPLICAS)?;
+    let throttled = moves.iter().filter_map(|(place @ (topic, index), change)| {
+        // `side` is the place of the keys in `REPLICAS` and `RATES`.
+        let rate = |side: usize, broker: i32| {
+            let replica = format!("{index}:{broker}");
+            let mut listed = lists.get(topic)?.get(REPLICAS[side])?.split(',').map(str::trim);
+            listed.find(|it| *it == "*" || *it == replica)?;
+            rates.get(&(broker, RATES[side].to_owned()))?.value.parse::<u64>().ok()
+        };
+        let leader = cluster.topics().get(topic)?.partition(*index).ok()?.leader;
+        let receiving = change.added().filter_map(|broker| rate(1, broker));
+        Some((place.clone(), receiving.chain(rate(0, leader)).min()?))
+    });
+    Ok(throttled.collect())
 }
 
 /// Sets these rates again, after [`remove`] has deleted them.

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 
 /// The page. Each part needs other permissions, and fails by itself.
 pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
-    let topic = view.topic(view.asked("name"))?;
+    let topic = view.topic(view.required("name", "Name")?)?;
     let groups = groups::of_topic(view, &topic.name);
     let (users, missing) = who::users(&mut view.cluster, &topic, false);
     let acls = match acls::all(&mut view.cluster) {

@@ -9,15 +9,15 @@ use crate::failure::Failure;
 
 /// The page of a topic's configs.
 pub fn of_topic(view: &mut View<'_>) -> Result<Html, Failure> {
-    let topic = view.topic(view.asked("name"))?;
+    let topic = view.topic(view.required("name", "Name")?)?;
     let table = table(view, ResourceKind::Topic, &topic.name)?;
     Ok(html! { (topics::title(&topic, "configs")) (table) })
 }
 
 /// The page of a broker.
 pub fn of_broker(view: &mut View<'_>) -> Result<Html, Failure> {
-    let id = view.asked("id").parse::<i32>();
-    let id = id.map_err(|_| Failure::Usage("The id of a broker is a number.".to_owned()))?;
+    view.required("id", "Id")?;
+    let id = view.broker("id", "Id")?.expect("it is not empty");
     let has_replica = |it: &crate::client::Partition| it.replicas.contains(&id);
     let held = view.cluster.topics().values().filter(|it| it.partitions.iter().any(has_replica));
     let held = held.count();

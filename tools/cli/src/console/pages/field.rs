@@ -2,35 +2,45 @@
 
 use maud::{Html, html};
 
-use super::parts::count;
+use super::parts::{counted, marked};
 use crate::decode::{Decoded, Form, HEX_LINE_BYTES, hex_dump};
 
 /// Deeper JSON is not indented further, so that it cannot grow without a limit.
 const DEPTH_MAX: usize = 12;
 
-/// Shows at most `bytes_max` bytes.
-pub fn field(bytes: Option<&[u8]>, decoded: &Decoded, bytes_max: usize) -> Html {
+/// How a field is shown.
+#[derive(Clone, Copy)]
+pub struct Style<'a> {
+    /// The rest is left out.
+    pub bytes_max: usize,
+    /// The text that a search has looked for.
+    pub marked: &'a str,
+}
+
+/// Shows a field.
+pub fn field(bytes: Option<&[u8]>, decoded: &Decoded, style: Style<'_>) -> Html {
+    let bytes_max = style.bytes_max;
     let Some(bytes) = bytes else { return html! { span.note { "null" } } };
     let (shown, left_out) = match Form::of(bytes, decoded) {
         Form::Json(json) => {
             let (start, rest) = json.split_at(json.floor_char_boundary(bytes_max));
-            (html! { code.block { (indented(start)) } }, rest.len())
+            (html! { code.block { (marked(&indented(start), style.marked)) } }, rest.len())
         }
         Form::Text(text) => {
             let (start, rest) = text.split_at(text.floor_char_boundary(bytes_max));
-            (html! { code { (start) } }, rest.len())
+            (html! { code { (marked(start, style.marked)) } }, rest.len())
         }
         Form::Binary(bytes) => {
             let (start, rest) = bytes.split_at(bytes.len().min(bytes_max));
             (
-                html! { code.hex.block[start.len() > HEX_LINE_BYTES] { (hex_dump(start)) } },
+                html! { code.hex.block[start.len() > HEX_LINE_BYTES] { (marked(&hex_dump(start), style.marked)) } },
                 rest.len(),
             )
         }
     };
     html! {
         (shown)
-        @if left_out > 0 { " " span.note { "and " (count(left_out)) " more bytes" } }
+        @if left_out > 0 { " " span.note { "and " (counted(left_out, "more byte")) } }
         @if let Decoded::Failed(why) = decoded { div.note { "Not decoded: " (why) } }
         @if let Decoded::Json(shown) = decoded {
             @if !shown.types.is_empty() { div.note { "Type: " (shown.types.join(", ")) } }
@@ -72,7 +82,8 @@ mod tests {
 
     #[test]
     fn any_bytes_are_shown_as_text() {
-        let shown = |bytes: &[u8]| field(Some(bytes), &Decoded::Plain, 5).into_string();
+        let style = Style { bytes_max: 5, marked: "" };
+        let shown = |bytes: &[u8]| field(Some(bytes), &Decoded::Plain, style).into_string();
         assert_eq!(shown(b"<b>\xc3\xa4"), "<code>&lt;b&gt;\u{e4}</code>");
         assert!(shown(b"<\0\xff").contains(">0x3c00ff<"));
         assert!(shown(b"abcd\xc3\xa4").contains("2 more bytes"));

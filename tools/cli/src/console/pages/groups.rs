@@ -1,231 +1,195 @@
-//! The list of groups, and one group. Lag is shown in records, and as the age of the oldest record that is not committed.
+//! The list of groups, and one group. All figures are those of [`crate::lag`], as in `flowstone groups`.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
 
-use flowstone_wire::messages::ListGroupsRequest;
-use flowstone_wire::messages::list_groups_response::ListedGroup;
 use maud::{Html, html};
 
-use super::View;
-use super::parts::{UNKNOWN, badge, count, failure, filter, known, link, paged, span, tile};
-use crate::client::{Cluster, Fetcher, IsolationLevel, block_on, committed};
-use crate::commands::group_members::{described, readers};
-use crate::commands::partitions::Place;
-use crate::commands::produce::now_ms;
-use crate::failure::{Failure, check};
-use crate::survey;
+use super::parts::{
+    UNKNOWN, badge, count, filter, is_filtered_in, known, link, marked, nothing_found, paged,
+    same_page_with, span, tile,
+};
+use super::{INCOMPLETE, View};
+use crate::failure::Failure;
+use crate::lag::{Amount, Answer, Cause, Group, Lag, Member, Order, Progress, Question, ranked};
 
-/// How long a page fetches records to learn their age. The largest lags come first.
-const AGES_TIME_MAX: Duration = Duration::from_secs(1);
-/// How long the list asks for the offsets of its groups.
-const OFFSETS_TIME_MAX: Duration = Duration::from_secs(3);
-
-/// A committed offset.
-struct Position {
-    place: Place,
-    committed: i64,
-    end: Option<i64>,
-    /// The age of the next record. It needs Read on the topic.
-    seconds: Option<i64>,
-}
-
-impl Position {
-    fn lag(&self) -> Option<i64> {
-        Some((self.end? - self.committed).max(0))
-    }
-}
-
-fn positions(cluster: &mut Cluster, group: &str) -> Result<Vec<Position>, Failure> {
-    let all = committed(cluster, group)?.into_iter().flat_map(|(topic, offsets)| {
-        offsets.into_iter().map(move |(index, committed)| Position {
-            place: (topic.clone(), index),
-            committed,
-            end: None,
-            seconds: None,
-        })
-    });
-    Ok(all.collect())
-}
-
-/// Adds the ends, and as many ages as there is time for.
-fn measure(view: &mut View<'_>, mut positions: Vec<&mut Position>) {
-    let topics: BTreeSet<String> = positions.iter().map(|it| it.place.0.clone()).collect();
-    let ends =
-        survey::offsets(&mut view.cluster, &view.serving, |it| topics.contains(it), survey::END);
-    for position in &mut positions {
-        position.end = ends.get(&position.place).copied();
-    }
-    positions.sort_by_key(|it| Reverse(it.lag()));
-    let began = Instant::now();
-    let mut unreadable = BTreeSet::new();
-    for position in positions {
-        let (topic, index) = &position.place;
-        position.seconds = match position.lag() {
-            Some(0) => Some(0),
-            Some(_) if began.elapsed() < AGES_TIME_MAX && !unreadable.contains(topic) => {
-                let from = [(*index, position.committed)].into();
-                let mut fetcher =
-                    Fetcher::new(topic.clone(), from, IsolationLevel::ReadUncommitted);
-                let fetched = block_on(fetcher.poll(&mut *view.cluster, Duration::ZERO, |_| ()));
-                let fetched = fetched.inspect_err(|_| _ = unreadable.insert(topic.clone()));
-                let first =
-                    fetched.ok().and_then(|all| Some(all.first()?.records.first()?.timestamp.0));
-                first.filter(|ms| *ms >= 0).map(|ms| (now_ms() - ms).max(0) / 1000)
-            }
-            _ => None,
-        };
-    }
-}
-
-/// The lag in records and in time. A lower bound if a partition is not known.
-fn totals(positions: &[Position]) -> (String, String) {
-    let total = |values: Vec<Option<i64>>, join: fn(i64, i64) -> i64, text: fn(i64) -> String| {
-        let bound = if values.contains(&None) { "\u{2265} " } else { "" };
-        known(values.into_iter().flatten().reduce(join), |it| format!("{bound}{}", text(it)))
-    };
-    let lags = positions.iter().map(Position::lag).collect();
-    let ages = positions.iter().map(|it| it.seconds).collect();
-    (total(lags, i64::saturating_add, count), total(ages, i64::max, span))
-}
-
-fn state(name: &str, positions: &[Position]) -> Html {
-    match name {
-        "Stable" => badge("ok", name),
-        "Empty" if positions.iter().any(|it| it.lag() > Some(0)) => {
-            badge("warning", "No consumers")
-        }
-        _ => badge("unknown", name),
-    }
-}
-
-/// The groups of all brokers by name, and why some are missing.
-fn listed(view: &mut View<'_>) -> (BTreeMap<String, ListedGroup>, Vec<Failure>) {
-    let mut groups = BTreeMap::new();
-    let mut failures = Vec::new();
-    for broker in view.serving.clone() {
-        let listed = view.cluster.call(broker, |_| ListGroupsRequest::default()).and_then(|it| {
-            groups.extend(it.groups.into_iter().map(|it| (it.group_id.to_string(), it)));
-            check(|| format!("groups of broker {broker}"), it.error_code, None)
-        });
-        failures.extend(listed.err());
-    }
-    (groups, failures)
-}
+/// The members that a page lists. `flowstone groups describe --members` lists all.
+const MEMBERS_MAX: usize = 500;
+/// What the row of a partition shows of a member id.
+const ID_BYTES_MAX: usize = 12;
+/// The values of `sort` in a query, each with its order and its column. The first is the default.
+const ORDERS: [(&str, Order, &str); 3] = [
+    ("lag", Order::Lag, "Lag in records"),
+    ("time", Order::Time, "Lag in time"),
+    ("name", Order::Name, "Group"),
+];
 
 /// All groups.
-#[expect(clippy::unnecessary_wraps, reason = "all pages have one type")]
 pub fn list(view: &mut View<'_>) -> Result<Html, Failure> {
-    let (groups, failures) = listed(view);
-    let wanted = view.asked("filter").trim();
-    let groups: Vec<_> = groups.into_iter().filter(|(name, _)| name.contains(wanted)).collect();
-    let (shown, pages) = paged(view, &groups);
-    let began = Instant::now();
-    let all = shown.iter().map(|(name, _)| {
-        let asked =
-            (began.elapsed() < OFFSETS_TIME_MAX).then(|| positions(&mut view.cluster, name));
-        asked.and_then(Result::ok).unwrap_or_default()
-    });
-    let all = all.collect();
-    let table = table(view, shown, all);
-    Ok(html! {
-        div.title { h1 { "Groups" } (filter(view)) }
-        @for why in &failures { (failure(why)) }
-        (table)
-        @if groups.is_empty() { p.note { "There is no such group that you may describe." } }
-        (pages)
-    })
+    let wanted = view.asked("filter");
+    let question = Question { is_wanted: &|name| is_filtered_in(name, wanted), ..Question::ALL };
+    let if_empty = nothing_found(view, "group");
+    let table = table(view, question, &if_empty)?;
+    Ok(html! { div.title { h1 { "Groups" } (filter(view)) } (table) })
 }
 
-/// The groups that have committed offsets of a topic, with their lag in that topic.
+/// The groups of a topic, with their lag in that topic.
 pub fn of_topic(view: &mut View<'_>, topic: &str) -> Html {
-    let (groups, failures) = listed(view);
-    let began = Instant::now();
-    let mut shown = Vec::new();
-    let mut all = Vec::new();
-    let mut unknown = 0_usize;
-    // Share groups commit no offsets.
-    for (name, group) in
-        groups.into_iter().filter(|(_, it)| !it.group_type.eq_ignore_ascii_case("share"))
-    {
-        let asked =
-            (began.elapsed() < OFFSETS_TIME_MAX).then(|| positions(&mut view.cluster, &name));
-        let Some(Ok(mut positions)) = asked else {
-            unknown += 1;
-            continue;
-        };
-        positions.retain(|it| it.place.0 == topic);
-        if !positions.is_empty() {
-            shown.push((name, group));
-            all.push(positions);
-        }
-    }
-    html! {
-        @for why in &failures { (failure(why)) }
-        @if shown.is_empty() { p.note { "No group with committed offsets of this topic was found." } } @else { (table(view, &shown, all)) }
-        @if unknown > 0 { p.note { "Groups whose offsets could not be read in time: " (count(unknown)) } }
-    }
+    let question = Question { topic: Some(topic), ..Question::ALL };
+    let table = table(view, question, &html! { p.note { "No group reads this topic." } });
+    view.part(table)
 }
 
-/// `all` has the positions of each group.
-fn table(
-    view: &mut View<'_>,
-    shown: &[(String, ListedGroup)],
-    mut all: Vec<Vec<Position>>,
-) -> Html {
-    measure(view, all.iter_mut().flatten().collect());
-    html! {
-        table {
-            tr { th { "Group" } th { "State" } th { "Type" } th.n { "Partitions" } th.n { "Lag in records" } th.n { "Lag in time" } }
-            @for ((name, group), positions) in shown.iter().zip(&all) {
-                @let (lag, age) = totals(positions);
-                tr {
-                    td { a href=(link("group", &[("name", name)])) { (name) } }
-                    td { (state(&group.group_state, positions)) }
-                    td { (&*group.group_type) }
-                    td.n { (count(positions.len())) }
-                    td.n { (lag) }
-                    td.n { (age) }
+fn table(view: &mut View<'_>, question: Question<'_>, if_empty: &Html) -> Result<Html, Failure> {
+    let order = order(view)?;
+    let silent = view.silent();
+    let answer = Question { silent: &silent, ..question }.ask(&mut view.cluster)?;
+    if !answer.missing_groups.is_empty() {
+        view.status = INCOMPLETE;
+    }
+    let groups = ranked(&answer.groups, order);
+    let (shown, pages) = paged(view, &groups);
+    let heading = |wanted: Order| {
+        let (key, _, title) = ORDERS.into_iter().find(|it| it.1 == wanted).expect("all are listed");
+        html! { a href=(same_page_with(view, "sort", key)) aria-current=[(wanted == order).then_some("true")] { (title) } }
+    };
+    Ok(html! {
+        (gaps(&answer))
+        @if !groups.is_empty() {
+            table.groups {
+                tr { th { (heading(Order::Name)) } th.n { (heading(Order::Lag)) } th.n { (heading(Order::Time)) } th { "Cause" } th { "State" } th { "Type" } th.n { "Members" } th.n { "Partitions" } }
+                @for (group, lag) in shown {
+                    tr {
+                        td { a href=(link("group", &[("name", &group.name)])) { (marked(&group.name, view.asked("filter"))) } }
+                        td.n data-title="Lag in records" { (amount(lag.records, count)) }
+                        td.n data-title="Lag in time" { (amount(lag.seconds, span)) }
+                        td.cause.behind[lag.is_behind] { (Cause::text(&lag.causes)) }
+                        td { (state(group, lag)) }
+                        td { (group.kind) }
+                        td.n data-title="Members" { (known(group.member_count(), count)) }
+                        td.n data-title="Partitions" { (known(group.partitions.as_ref(), |all| count(all.len()))) }
+                    }
                 }
             }
-        }
-    }
+        } @else if answer.gaps().next().is_none() { (if_empty) }
+        (pages)
+    })
 }
 
-/// One group, with the largest lags first.
+fn order(view: &View<'_>) -> Result<Order, Failure> {
+    let asked = view.asked("sort");
+    let found = ORDERS.into_iter().find(|(key, ..)| asked.is_empty() || *key == asked);
+    let wrong =
+        || Failure::Usage(format!("Sort: {asked} is no order.\nWrite `lag`, `time` or `name`."));
+    found.map(|(_, order, _)| order).ok_or_else(wrong)
+}
+
+/// One group, with its worst partitions first.
 pub fn one(view: &mut View<'_>) -> Result<Html, Failure> {
-    let name = view.asked("name");
-    let group = described(&mut view.cluster, name)?;
-    let mut positions = positions(&mut view.cluster, name)?;
-    measure(view, positions.iter_mut().collect());
-    positions.sort_by_key(|it| Reverse(it.lag()));
-    let readers = readers(group.as_ref());
-    let (lag, age) = totals(&positions);
-    let (shown, pages) = paged(view, &positions);
+    let name = view.required("name", "Name")?;
+    let silent = view.silent();
+    let answer = Question { silent: &silent, ..Question::ALL }.ask_for(&mut view.cluster, name)?;
+    let group = &answer.groups[0];
+    let lag = group.lag();
+    let mut partitions: Vec<_> = group.progress().iter().collect();
+    partitions.sort_by_cached_key(|it| Reverse(it.records().value().unwrap_or(i64::MAX)));
+    let (shown, pages) = paged(view, &partitions);
     Ok(html! {
-        div.title { h1 { (name) } (state(group.as_ref().map_or("Unknown", |it| &it.state), &positions)) }
-        div.tiles {
-            (tile("Members", &known(group.as_ref(), |it| count(it.members.len())), ""))
-            (tile("Lag in records", &lag, ""))
-            (tile("Lag in time", &age, ""))
+        div.title { h1 { (name) } (state(group, &lag)) span.note { (group.kind) } }
+        (gaps(&answer))
+        @if !lag.causes.is_empty() {
+            div.finding.warning[lag.is_behind] { p { "Cause: " b { (Cause::text(&lag.causes)) } } }
         }
-        table {
-            tr { th { "Topic" } th { "Partition" } th.n { "Committed" } th.n { "End" } th.n { "Lag in records" } th.n { "Lag in time" } th { "Consumer" } th {} }
-            @for it in shown {
-                @let (topic, index) = &it.place;
-                tr {
-                    td { a href=(link("topic", &[("name", topic)])) { (topic) } }
-                    td { (index) }
-                    td.n { (count(it.committed)) }
-                    td.n { (known(it.end, count)) }
-                    td.n { (known(it.lag(), count)) }
-                    td.n { (known(it.seconds, span)) }
-                    td { @if let Some(member) = readers.get(&it.place) { (member.client) " " span.note { (member.host) } } @else { (UNKNOWN) } }
-                    td { a href=(link("records", &[("topic", topic), ("partition", &index.to_string()), ("offset", &it.committed.to_string())])) { "Next records" } }
+        div.tiles {
+            (tile("Members", &known(group.member_count(), count), ""))
+            (tile("Lag in records", &amount(lag.records, count), ""))
+            (tile("Lag in time", &amount(lag.seconds, span), ""))
+        }
+        @if shown.is_empty() { p.note { "The group has neither an offset nor a partition." } } @else {
+            table.progress {
+                tr { th { "Topic" } th { "Partition" } th.n { "Lag in records" } th.n { "Lag in time" } th { "Cause" } th.n { "Committed" } th.n { "End" } th { "Member" } }
+                @for it in shown {
+                    tr {
+                        td { a href=(link("topic", &[("name", &it.topic)])) { (it.topic) } }
+                        td data-title="Partition" { (it.index) }
+                        td.n data-title="Lag in records" { (records(it)) }
+                        td.n data-title="Lag in time" { (amount(it.seconds(), span)) }
+                        td.cause { (Cause::in_partition(group, it)) }
+                        td.n data-title="Committed" { (known(it.committed, count)) }
+                        td.n data-title="End" { (known(it.log, |log| count(log.end))) }
+                        td data-title="Member" { @if let Some(member) = group.reader(it) { code title=(member.id) { (short_name(member)) } } @else { (UNKNOWN) } }
+                    }
                 }
             }
         }
         (pages)
+        (members(group))
     })
+}
+
+/// The lag of a partition. It links to the records that wait.
+fn records(partition: &Progress) -> Html {
+    let lag = amount(partition.records(), count);
+    let Some(offset) = partition.next_offset().filter(|_| partition.has_waiting()) else {
+        return html! { (lag) };
+    };
+    let index = partition.index.to_string();
+    let query =
+        [("topic", &*partition.topic), ("partition", &index), ("offset", &offset.to_string())];
+    html! { a href=(link("records", &query)) title="Show the next records" { (lag) } }
+}
+
+/// The instance id, or the end of the member id. A member id begins with the client id, which members may share.
+fn short_name(member: &Member) -> String {
+    let Member { id, instance, .. } = member;
+    let start = id.floor_char_boundary(id.len().saturating_sub(ID_BYTES_MAX));
+    instance
+        .clone()
+        .unwrap_or_else(|| format!("{}{}", if start > 0 { "\u{2026}" } else { "" }, &id[start..]))
+}
+
+fn members(group: &Group) -> Html {
+    let all = group.members.as_deref().unwrap_or_default();
+    html! {
+        @if !all.is_empty() {
+            h2 { "Members" }
+            table.members {
+                tr { th { "Member id" } th { "Instance id" } th { "Client id" } th { "Host" } th.n { "Partitions" } }
+                @for it in all.iter().take(MEMBERS_MAX) {
+                    tr {
+                        td { code { (it.id) } }
+                        td { (it.instance.as_deref().unwrap_or(UNKNOWN)) }
+                        td { (it.client) @if it.throttled_as.is_some() { " " (badge("warning", "throttled")) } }
+                        td { (it.host.trim_start_matches('/')) }
+                        td.n { (count(it.partitions.len())) }
+                    }
+                }
+            }
+        }
+        @if all.len() > MEMBERS_MAX { p.note { "The first " (MEMBERS_MAX) " of " (count(all.len())) " members are shown." } }
+    }
+}
+
+/// What the page lacks.
+fn gaps(answer: &Answer) -> Html {
+    let lines = answer.gaps().map(ToString::to_string).chain(answer.doubts());
+    let class = if answer.missing_groups.is_empty() { "warning" } else { "wrong" };
+    html! { @for line in lines { div class={ "finding " (class) } { p { b { "Incomplete: " } (line) } } } }
+}
+
+fn amount(amount: Amount, text: fn(i64) -> String) -> String {
+    match amount {
+        Amount::Unknown => UNKNOWN.to_owned(),
+        Amount::AtLeast(number) => format!("\u{2265} {}", text(number)),
+        Amount::Exactly(number) => text(number),
+    }
+}
+
+fn state(group: &Group, lag: &Lag) -> Html {
+    match &*group.state {
+        "" => badge("unknown", "Unknown"),
+        _ if lag.causes.contains(&Cause::NoMember) => badge("warning", "No consumers"),
+        state if lag.is_behind => badge("warning", state),
+        "Stable" => badge("ok", "Stable"),
+        state => badge("unknown", state),
+    }
 }

@@ -7,7 +7,7 @@ use maud::{Html, html};
 use serde_json::Value;
 
 use super::View;
-use super::parts::{badge, count, failure, filter, known, paged, tile};
+use super::parts::{badge, count, failure, filter, is_filtered_in, known, marked, paged, tile};
 use crate::failure::Failure;
 use crate::output::plain;
 
@@ -62,9 +62,9 @@ pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
     for row in rows.as_array().into_iter().flatten() {
         topics.entry((plain(&row["flow"]), plain(&row["topic"]))).or_default().add(row);
     }
-    let wanted = view.asked("filter").trim();
+    let wanted = view.asked("filter");
     let mut topics: Vec<_> =
-        topics.into_iter().filter(|((_, name), _)| name.contains(wanted)).collect();
+        topics.into_iter().filter(|((_, name), _)| is_filtered_in(name, wanted)).collect();
     topics.sort_by_key(|(_, it)| Reverse((it.is_broken(), it.lag)));
     let lag = topics.iter().filter_map(|(_, it)| it.lag).reduce(i64::saturating_add);
     let (shown, pages) = paged(view, &topics);
@@ -80,7 +80,7 @@ pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
             @for ((flow, topic), it) in shown {
                 tr {
                     td { (flow) }
-                    td { (topic) }
+                    td { (marked(topic, wanted)) }
                     td { (it.badge()) }
                     td.n { (count(it.partitions)) }
                     td.n { (known(it.lag, count)) }

@@ -15,59 +15,27 @@ mod search;
 mod times;
 mod topics;
 mod traffic;
+mod view;
 
 use std::time::Duration;
 
+use flowstone_wire::ErrorCode;
 use maud::{DOCTYPE, Html, html};
 
 use super::Site;
-use super::history::History;
-use crate::client::{Cluster, Topic};
-use crate::commands::mirror;
+use crate::client::Cluster;
 use crate::commands::produce::now_ms;
-use crate::decode::{Decoder, RegistrySettings};
-use crate::failure::{Failure, check};
+use crate::failure::Failure;
 use crate::http::{Request, Response};
 use crate::output::{inert, time_text};
+use view::View;
 
-/// The overview loads itself again after so many seconds.
+/// The overview and the moves load themselves again after so many seconds.
 const REFRESH_SECONDS: u32 = 15;
 /// A page asks for no further schema once it has waited for the registry for this long.
 const REGISTRY_TIME_MAX: Duration = Duration::from_secs(5);
-
-/// What a page is made from.
-struct View<'a> {
-    /// The user's client. It has the metadata of all topics that the user may describe.
-    cluster: Cluster,
-    /// The brokers that answer. The others are not asked again.
-    serving: Vec<i32>,
-    history: &'a History,
-    mirrors: Option<&'a mirror::Status>,
-    registry: &'a RegistrySettings,
-    /// Whether each user has a Kafka login. The credentials of the registry are still those of the console.
-    has_users: bool,
-    request: &'a Request,
-}
-
-impl<'a> View<'a> {
-    /// A value of the query, or the empty text.
-    fn asked(&self, key: &str) -> &'a str {
-        self.request.query.get(key).map_or("", String::as_str)
-    }
-
-    /// Each page fetches its own schemas.
-    fn decoder(&self, topic: &str) -> Decoder {
-        Decoder::new(self.registry.clone(), topic, REGISTRY_TIME_MAX)
-    }
-
-    fn topic(&self, name: &str) -> Result<Topic, Failure> {
-        let found = self.cluster.topics().get(name).cloned();
-        let code = flowstone_wire::ErrorCode::UnknownTopicOrPartition as i16;
-        found.ok_or_else(|| {
-            check(|| format!("topic {name}"), code, None).expect_err("an error code")
-        })
-    }
-}
+/// The status of a page that lacks an answer of the cluster.
+const INCOMPLETE: &str = "502 Bad Gateway";
 
 /// The style sheet.
 pub fn style() -> Response {
@@ -82,46 +50,33 @@ pub(super) fn respond(
     site: &Site<'_>,
 ) -> Response {
     type Page = fn(&mut View<'_>) -> Result<Html, Failure>;
-    let (section, page): (&str, Page) = match name {
-        "" => ("Overview", overview::page),
-        "topics" => ("Topics", topics::list),
-        "topic" => ("Topics", topics::one),
-        "records" => ("Topics", records::page),
-        "search" => ("Topics", search::page),
-        "clients" => ("Topics", clients::page),
-        "configs" => ("Topics", configs::of_topic),
-        "topic-schemas" => ("Topics", schemas::of_topic),
-        "schemas" => ("Schemas", schemas::list),
-        "subject" => ("Schemas", schemas::one),
-        "broker" => ("Overview", configs::of_broker),
-        "moves" => ("Moves", moves::page),
-        "groups" => ("Groups", groups::list),
-        "group" => ("Groups", groups::one),
-        "mirrors" => ("Mirrors", mirrors::page),
+    // The title of a page ends with the subject in its query.
+    let (section, title, page): (&str, &str, Page) = match name {
+        "" => ("Overview", "Overview", overview::page),
+        "topics" => ("Topics", "Topics", topics::list),
+        "topic" => ("Topics", "Topic", topics::one),
+        "records" => ("Topics", "Records of", records::page),
+        "search" => ("Topics", "Search in", search::page),
+        "clients" => ("Topics", "Clients of", clients::page),
+        "configs" => ("Topics", "Configs of", configs::of_topic),
+        "topic-schemas" => ("Topics", "Schemas of", schemas::of_topic),
+        "schemas" => ("Schemas", "Schemas", schemas::list),
+        "subject" => ("Schemas", "Subject", schemas::one),
+        "broker" => ("Overview", "Broker", configs::of_broker),
+        "moves" => ("Moves", "Moves", moves::page),
+        "groups" => ("Groups", "Groups", groups::list),
+        "group" => ("Groups", "Group", groups::one),
+        "mirrors" => ("Mirrors", "Mirrors", mirrors::page),
         _ => return Response::text("404 Not Found", "There is no such page."),
     };
+    let subject = ["name", "topic", "id"].into_iter().find_map(|key| request.query.get(key));
     let id = connected.as_ref().ok().and_then(|(cluster, _)| cluster.id.clone());
     let made = connected.and_then(|(cluster, serving)| {
-        let Site { history, mirrors, registry, access, .. } = site;
-        let has_users = !access.has_own_login();
-        page(&mut View {
-            cluster,
-            serving,
-            history,
-            mirrors: mirrors.as_ref(),
-            registry,
-            has_users,
-            request,
-        })
+        let mut view = View::new(cluster, serving, site, request)?;
+        let content = page(&mut view)?;
+        Ok((view.status, content))
     });
-    let status = match &made {
-        Ok(_) => "200 OK",
-        Err(Failure::Refused { .. } | Failure::RegistryRefused { .. } | Failure::Usage(_)) => {
-            "400 Bad Request"
-        }
-        Err(_) => "502 Bad Gateway",
-    };
-    let content = made.unwrap_or_else(|failure| parts::failure(&failure));
+    let (status, content) = made.unwrap_or_else(|it| failed(&it, site.brokers.are_known()));
     let time = time_text(now_ms()).unwrap_or_default();
     let page = html! {
         (DOCTYPE)
@@ -129,8 +84,8 @@ pub(super) fn respond(
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                @if name.is_empty() { meta http-equiv="refresh" content=(REFRESH_SECONDS); }
-                title { (section) " - Flowstone" }
+                @if ["", "moves"].contains(&name) { meta http-equiv="refresh" content=(REFRESH_SECONDS); }
+                title { (title) @if let Some(subject) = subject { " " (subject) } " - Flowstone" }
                 link rel="icon" href="data:,";
                 link rel="stylesheet" href="style.css";
             }
@@ -152,4 +107,21 @@ pub(super) fn respond(
         }
     };
     Response { status, kind: "text/html", body: inert(&page.into_string()) }
+}
+
+/// The status and the text for a failure. Once the brokers are known, the advice to give another address would mislead.
+fn failed(failure: &Failure, are_brokers_known: bool) -> (&'static str, Html) {
+    let is_refusal = matches!(
+        failure,
+        Failure::Refused { .. } | Failure::RegistryRefused { .. } | Failure::Usage(_)
+    );
+    let is_unavailable = failure.may_pass() && !failure.is(ErrorCode::UnknownTopicOrPartition);
+    let status = if is_refusal && !is_unavailable { "400 Bad Request" } else { INCOMPLETE };
+    let text = match failure {
+        Failure::Unreachable { address, cause } if are_brokers_known => format!(
+            "{address} cannot be reached: {cause}\nStart the brokers that are down, or check the network. Then load the page again."
+        ),
+        other => other.to_string(),
+    };
+    (status, parts::failure(&text))
 }

@@ -1,8 +1,8 @@
 //! The first page: what is broken, the traffic, and then the nodes and the quorum.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
+use flowstone_health::GROUPS_CHECK;
 use flowstone_health::quorum::SILENCE_MS_MAX;
 use maud::{Html, html};
 
@@ -13,12 +13,9 @@ use crate::doctor::{self, Broker, ClusterFacts, Disk, Quorum};
 use crate::failure::Failure;
 use crate::finding::{Finding, State};
 
-/// How long the page looks at consumer groups.
-const GROUPS_TIME_MAX: Duration = Duration::from_millis(500);
-
 /// The page.
 pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
-    let mut facts = doctor::ask(&mut view.cluster, GROUPS_TIME_MAX)?;
+    let mut facts = doctor::ask(&mut view.cluster)?;
     facts.topics.sort_by_key(|it| it.internal); // A finding names only the first few partitions.
     let findings = doctor::diagnose_cluster(&facts);
     let (good, bad): (Vec<&Finding>, Vec<_>) =
@@ -33,6 +30,13 @@ pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
                 @if !to_do.is_empty() { p { (advice(to_do)) } }
             }
         }
+        // A link opens the list, because a refresh would close a `details` element.
+        @if view.asked("checks").is_empty() {
+            p.checks { a href="./?checks=1" { "Show the checks that pass: " (good.len()) } }
+        } @else {
+            p.checks { a href="./" { "Hide the checks that pass" } }
+            ul.note { @for it in &good { li { (it.check) ": " (it.found) } } }
+        }
         (tiles(&facts))
         (traffic::section(view))
         h2 { "Brokers" }
@@ -42,10 +46,6 @@ pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
             (voters(&facts, quorum))
         }
         (times::sections(&facts))
-        details {
-            summary { "Checks that pass: " (good.len()) }
-            ul { @for it in good { li { (it.check) ": " (it.found) } } }
-        }
     })
 }
 
@@ -67,7 +67,7 @@ fn linked(facts: &ClusterFacts, check: &str, found: &str) -> Html {
 
 /// The length of the group, broker, topic or partition that `text` begins with, and its page.
 fn subject(facts: &ClusterFacts, check: &str, text: &str) -> Option<(usize, String)> {
-    if check == "consumer groups" {
+    if check == GROUPS_CHECK {
         let begins = |name: &&str| text.strip_prefix(*name).is_some_and(|it| it.starts_with(": "));
         let name = facts.groups.iter().map(|it| it.name.as_str()).filter(begins).max()?;
         return Some((name.len(), link("group", &[("name", name)])));
@@ -120,7 +120,7 @@ fn tiles(facts: &ClusterFacts) -> Html {
     let all = facts.brokers.len();
     let leader = facts.quorum.as_ref().map(|quorum| quorum.leader);
     let offline = partitions(facts).filter(|it| it.leader < 0).count();
-    let lagging = partitions(facts).filter(|it| it.isr.len() < it.replicas.len()).count();
+    let lagging = facts.under_replicated();
     let controller =
         known(leader, |id| if id < 0 { "none".to_owned() } else { format!("node {id}") });
     html! {

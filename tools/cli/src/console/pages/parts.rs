@@ -31,6 +31,25 @@ pub fn count(number: impl TryInto<u64>) -> String {
     text
 }
 
+/// A number with its noun, such as `1 record` or `1,200 records`.
+pub fn counted(number: impl TryInto<u64>, noun: &str) -> String {
+    let number = count(number);
+    format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
+}
+
+/// A text in which each `part` is marked, in any case of its ASCII letters.
+pub fn marked(text: &str, part: &str) -> Html {
+    let part = part.trim().to_ascii_lowercase();
+    let folded = if part.is_empty() { String::new() } else { text.to_ascii_lowercase() };
+    let mut pieces = Vec::new();
+    let mut done = 0;
+    for (at, _) in folded.match_indices(&part).filter(|_| !part.is_empty()) {
+        pieces.push((&text[done..at], &text[at..at + part.len()]));
+        done = at + part.len();
+    }
+    html! { @for (before, found) in pieces { (before) mark { (found) } } (&text[done..]) }
+}
+
 /// The text of a value that may be unknown.
 pub fn known<T>(value: Option<T>, text: impl FnOnce(T) -> String) -> String {
     value.map_or_else(|| UNKNOWN.to_owned(), text)
@@ -92,7 +111,7 @@ pub fn rows(table: &Table, if_empty: &str) -> Html {
                 @for row in rows.iter().take(ROWS_MAX) { tr { @for text in row.iter().map(plain) { td.long[text.len() > WORD_BYTES_MAX] { (text) } } } }
             }
         }
-        @if rows.len() > ROWS_MAX { p.note { (count(rows.len() - ROWS_MAX)) " more rows are not shown." } }
+        @if rows.len() > ROWS_MAX { p.note { "Not shown: " (counted(rows.len() - ROWS_MAX, "more row")) "." } }
     }
 }
 
@@ -100,25 +119,46 @@ pub fn rows(table: &Table, if_empty: &str) -> Html {
 pub fn filter(view: &View<'_>) -> Html {
     html! {
         form {
+            @for (key, value) in &view.request.query {
+                @if key != "filter" && key != "page" { input type="hidden" name=(key) value=(value); }
+            }
             input type="search" name="filter" value=(view.asked("filter")) placeholder="Filter by name" aria-label="Filter by name";
             button { "Filter" }
         }
     }
 }
 
+/// Whether a name has the text of a [`filter`], in any case.
+pub fn is_filtered_in(name: &str, wanted: &str) -> bool {
+    name.to_lowercase().contains(&wanted.trim().to_lowercase())
+}
+
+/// The note of an empty list.
+pub fn nothing_found(view: &View<'_>, noun: &str) -> Html {
+    let wanted = view.asked("filter").trim();
+    html! {
+        p.note {
+            @if wanted.is_empty() { "There is no " (noun) " that you may see." }
+            @else { "No " (noun) " has " code { (wanted) } " in its name." }
+        }
+    }
+}
+
+/// A link to this page with another value of one key. A list then begins at its first page, unless that key is the page.
+pub fn same_page_with(view: &View<'_>, key: &str, value: &str) -> String {
+    let others = view.request.query.iter().filter(|(other, _)| *other != key && *other != "page");
+    let mut query: Vec<_> = others.map(|(key, value)| (&**key, &**value)).collect();
+    query.push((key, value));
+    link("", &query)
+}
+
 /// The rows of the page that the query names, and the links to its neighbours.
 pub fn paged<'a, T>(view: &View<'_>, rows: &'a [T]) -> (&'a [T], Html) {
     let pages = rows.len().div_ceil(ROWS_MAX).max(1);
-    let page = view.asked("page").parse().unwrap_or(1_usize).clamp(1, pages);
+    let page = view.page.clamp(1, pages);
     let first = (page - 1) * ROWS_MAX;
     let end = rows.len().min(page * ROWS_MAX);
-    let to = |page: usize| {
-        let others = view.request.query.iter().filter(|(key, _)| *key != "page");
-        let mut query: Vec<_> = others.map(|(key, value)| (&**key, &**value)).collect();
-        let page = page.to_string();
-        query.push(("page", &page));
-        link("", &query)
-    };
+    let to = |page: usize| same_page_with(view, "page", &page.to_string());
     let links = html! {
         @if pages > 1 {
             p.pages {
@@ -143,6 +183,15 @@ mod tests {
         );
         assert_eq!([0.0, 0.25, 1234.4].map(rate), ["0", "0.2", "1,234"]);
         assert_eq!([59, 61, 7260, 90_000].map(span), ["59 s", "1 min 1 s", "2 h 1 min", "1 d 1 h"]);
+    }
+
+    #[test]
+    fn matches_are_found_and_marked_in_any_case() {
+        assert!(is_filtered_in("Billing-\u{c4}", " LING-\u{e4} "));
+        let shown = marked("<Order> \u{e4} order", "ORDER").into_string();
+        assert_eq!(shown, "&lt;<mark>Order</mark>&gt; \u{e4} <mark>order</mark>");
+        assert_eq!(marked("a<", "").into_string(), "a&lt;");
+        assert_eq!([1, 1_000].map(|it| counted(it, "record")), ["1 record", "1,000 records"]);
     }
 
     #[test]

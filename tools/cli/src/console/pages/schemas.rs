@@ -10,7 +10,10 @@ use flowstone_client::TopicConfigs;
 use flowstone_config::{SubjectNameStrategy, Value};
 use maud::{Html, html};
 
-use super::parts::{UNKNOWN, badge, count, failure, filter, known, link, paged, tile};
+use super::parts::{
+    UNKNOWN, badge, count, counted, failure, filter, is_filtered_in, known, link, marked,
+    nothing_found, paged, tile,
+};
 use super::{REGISTRY_TIME_MAX, View, topics};
 use crate::client::{block_on, split_context};
 use crate::failure::Failure;
@@ -62,14 +65,15 @@ impl Validation {
     }
 }
 
-/// The topic and the part after which a subject is named, if the user may describe that topic.
+/// The topic after which a subject is named, if the user may describe that topic. The rest of the name is a part, or a record.
 fn named_after<'a>(view: &View<'_>, subject: &'a str) -> Option<(&'a str, &'a str)> {
     let parts = split_context(subject).1.rsplit_once('-');
-    parts.filter(|(topic, part)| PARTS.contains(part) && view.cluster.topics().contains_key(*topic))
+    parts.filter(|(topic, _)| view.cluster.topics().contains_key(*topic))
 }
 
+/// Another name may begin like a topic by chance, so it shows a subject to nobody.
 fn may_see(view: &View<'_>, subject: &str) -> bool {
-    !view.has_users || named_after(view, subject).is_some()
+    !view.has_users || named_after(view, subject).is_some_and(|(_, part)| PARTS.contains(&part))
 }
 
 fn client(view: &View<'_>) -> Result<Subjects, Failure> {
@@ -102,13 +106,13 @@ fn table(view: &View<'_>, subjects: &Subjects, names: &[String]) -> Html {
     let (shown, pages) = paged(view, names);
     let latest = while_in_time(shown.iter(), |name| subjects.version(name, None));
     html! {
-        @if names.is_empty() { p.note { "There is no such subject that you may see." } } @else {
+        @if names.is_empty() { (nothing_found(view, "subject")) } @else {
             table {
                 tr { th { "Subject" } th { "Format" } th.n { "Latest version" } th.n { "Id" } th { "Named after topic" } }
                 @for (at, name) in shown.iter().enumerate() {
                     @let version = latest.get(at).and_then(Option::as_ref);
                     tr {
-                        td { a href=(subject_link(name, None)) { (name) } }
+                        td { a href=(subject_link(name, None)) { (marked(name, view.asked("filter"))) } }
                         td { (version.map_or(UNKNOWN, |it| &it.format)) }
                         td.n { (known(version, |it| it.number.to_string())) }
                         td.n { (known(version, |it| it.id.to_string())) }
@@ -128,15 +132,15 @@ pub fn list(view: &mut View<'_>) -> Result<Html, Failure> {
         return Ok(html! { div.title { h1 { "Schemas" } } (no_registry()) });
     }
     let subjects = client(view)?;
-    let wanted = view.asked("filter").trim();
+    let wanted = view.asked("filter");
     let mut names = subjects.names(false)?;
-    names.retain(|it| it.contains(wanted) && may_see(view, it));
+    names.retain(|it| is_filtered_in(it, wanted) && may_see(view, it));
     Ok(html! { div.title { h1 { "Schemas" } (filter(view)) } (table(view, &subjects, &names)) })
 }
 
 /// The validation of a topic, and its subjects.
 pub fn of_topic(view: &mut View<'_>) -> Result<Html, Failure> {
-    let topic = view.topic(view.asked("name"))?;
+    let topic = view.topic(view.required("name", "Name")?)?;
     let configs = block_on(view.cluster.topic_config(&topic.name)).map_err(Failure::from);
     let validations =
         PARTS.map(|part| (part, configs.as_ref().ok().and_then(|it| Validation::of(it, part))));
@@ -185,17 +189,11 @@ pub fn one(view: &mut View<'_>) -> Result<Html, Failure> {
     if name.is_empty() || !may_see(view, name) {
         return Err(Failure::Usage("There is no such subject that you may see.".to_owned()));
     }
-    let number = |key| {
-        let text = Some(view.asked(key).trim()).filter(|it| !it.is_empty());
-        text.map(str::parse::<u64>)
-            .transpose()
-            .map_err(|_| Failure::Usage("A version is a number.".to_owned()))
-    };
     let subjects = client(view)?;
-    let version = subjects.version(name, number("version")?)?;
+    let version = subjects.version(name, view.number("version", "Version")?)?;
     let numbers = found(subjects.numbers(name, false))?.unwrap_or_default();
     let at = numbers.partition_point(|it| *it < version.number);
-    let other = number("from")?.or_else(|| numbers[..at].last().copied());
+    let other = view.number("from", "Against")?.or_else(|| numbers[..at].last().copied());
     let other = other.map(|it| subjects.version(name, Some(it))).transpose()?;
     // The list is centred on the version, so each version of a long history can be reached.
     let end = numbers.len().min((at + LISTED_MAX / 2).max(LISTED_MAX));
@@ -251,7 +249,7 @@ pub fn one(view: &mut View<'_>) -> Result<Html, Failure> {
         }
         @if near.len() < numbers.len() { p.note { "The subject has " (count(numbers.len())) " versions." } }
         h2 { "Schema" }
-        code.schema { span { (start.trim_end().replace("\r\n", "\n")) } @if !rest.is_empty() { span.note { "and " (count(rest.len())) " more bytes" } } }
+        code.schema { span { (start.trim_end().replace("\r\n", "\n")) } @if !rest.is_empty() { span.note { "and " (counted(rest.len(), "more byte")) } } }
     })
 }
 
@@ -280,7 +278,7 @@ fn difference(difference: &Difference) -> Html {
                     Line::Added(_) => ins.ok { (text) },
                     Line::Skipped(_) => span.note { (text) },
                 } }
-                @if lines.len() < difference.lines.len() { span.note { "and " (count(difference.lines.len() - lines.len())) " more lines" } }
+                @if lines.len() < difference.lines.len() { span.note { "and " (counted(difference.lines.len() - lines.len(), "more line")) } }
             }
         }
     }
@@ -307,7 +305,12 @@ fn users(view: &mut View<'_>, subjects: BTreeSet<&str>) -> Html {
         }
     }
     for subject in subjects {
-        if let Some(place) = named_after(view, subject) {
+        if let Some((topic, rest)) = named_after(view, subject) {
+            let is_listed = rows.iter().any(|((name, _), row)| (*name, row.0) == (topic, subject));
+            let place = (topic, if PARTS.contains(&rest) { rest } else { "key or value" });
+            if is_listed && !PARTS.contains(&rest) {
+                continue;
+            }
             let is_known = configs.get(place.0).is_some_and(Result::is_ok);
             rows.entry(place).or_insert_with(|| (subject, html! { span.note { (if is_known { "none for this subject" } else { UNKNOWN }) } }));
         }
@@ -323,7 +326,7 @@ fn users(view: &mut View<'_>, subjects: BTreeSet<&str>) -> Html {
         }
         p.note {
             @if rows.is_empty() { "No topic is known to use this schema. " }
-            @if rows.len() > LISTED_MAX { (count(rows.len() - LISTED_MAX)) " more rows are not shown. " }
+            @if rows.len() > LISTED_MAX { "Not shown: " (counted(rows.len() - LISTED_MAX, "more row")) ". " }
             (BASIS)
         }
     }

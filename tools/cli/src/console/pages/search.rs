@@ -1,4 +1,6 @@
 //! The search of a topic by time, key and text.
+//!
+//! Timestamps may be out of order, so Until ends no partition. The search calls itself complete only after it has read to each end.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -6,23 +8,27 @@ use std::time::{Duration, Instant};
 
 use maud::{Html, html};
 
-use super::parts::{bytes, count, failure, link};
-use super::{View, records, topics};
-use crate::client::{Fetcher, IsolationLevel, Topic, block_on};
+use super::parts::{bytes, count, counted, link};
+use super::records::{self, Within};
+use super::{View, topics};
+use crate::client::{Cluster, IsolationLevel, Topic};
 use crate::commands::produce::now_ms;
 use crate::console::filter::Filter;
 use crate::console::search::Search;
 use crate::failure::Failure;
 use crate::output::{parse_time_or_ago, time_text};
+use crate::reader::{Reader, Start};
 use crate::{doctor, survey};
 
 /// A page begins no further fetch once it has read this much, or for this long.
 const READ_BYTES_MAX: u64 = 256_000_000;
 const READ_TIME_MAX: Duration = Duration::from_secs(5);
+/// The wait is for a broker that throttles, or whose high watermark is behind after an election.
+const FETCH_WAIT: Duration = Duration::from_millis(100);
 
 /// The form, and the matches once it was sent.
 pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
-    let topic = view.topic(view.asked("name"))?;
+    let topic = view.topic(view.required("name", "Name")?)?;
     let inputs = [
         ("text", "Text", "in key, value or headers"),
         ("key", "Key", "the whole key"),
@@ -30,7 +36,7 @@ pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
         ("until", "Until", "now"),
     ];
     let is_sent = inputs.iter().any(|(name, ..)| view.request.query.contains_key(*name));
-    let found = is_sent.then(|| results(view, &topic).unwrap_or_else(|why| failure(&why)));
+    let found = is_sent.then(|| results(view, &topic)).map(|found| view.part(found));
     Ok(html! {
         (topics::title(&topic, "search"))
         form.search {
@@ -38,22 +44,28 @@ pub fn page(view: &mut View<'_>) -> Result<Html, Failure> {
             @for (name, title, hint) in inputs {
                 label { (title) input name=(name) value=(view.asked(name)) placeholder=(hint); }
             }
+            label.check { input type="checkbox" name="case" value="any" checked[view.asked("case") == "any"]; "Text in any case" }
             button { "Search" }
         }
         @if let Some(found) = found { (found) } @else {
-            p.note { "The search reads all partitions, oldest records first. Times are in UTC, and upper and lower case differ." }
+            p.note { "The search reads all partitions, oldest records first. Times are in UTC." }
         }
     })
 }
 
 fn results(view: &mut View<'_>, topic: &Topic) -> Result<Html, Failure> {
-    let from_ms = time(view.asked("from"))?;
-    let until_ms = time(view.asked("until"))?;
+    let from_ms = time(view, "from", "From")?;
+    let until_ms = time(view, "until", "Until")?;
+    if from_ms.zip(until_ms).is_some_and(|(from, until)| from >= until) {
+        return Err(Failure::Usage("From is not before Until.\nNo record can match.".to_owned()));
+    }
     let key = view.asked("key");
     let text = view.asked("text");
-    let filter = Filter::new(key, text, from_ms);
+    let case = view.asked("case");
+    let times = from_ms.unwrap_or(i64::MIN)..until_ms.unwrap_or(i64::MAX);
+    let filter = Filter::new(key, text, case == "any");
     let mut decoder = view.decoder(&topic.name);
-    let ranges = ranges(view, topic, from_ms, until_ms);
+    let ranges = ranges(&mut view.cluster, topic, from_ms.map_or(Start::Beginning, Start::Time));
     let missing = topic.partitions.iter().filter(|it| !ranges.contains_key(&it.index));
     let missing: Vec<String> = missing.map(|it| it.index.to_string()).collect();
     let mut search = Search::new(&ranges, view.asked("next"))
@@ -61,39 +73,40 @@ fn results(view: &mut View<'_>, topic: &Topic) -> Result<Html, Failure> {
     let began = Instant::now();
     let mut failed = None;
     while let Some((index, offset)) = search.next_fetch()
-        && failed.is_none()
         && search.bytes < READ_BYTES_MAX
         && began.elapsed() < READ_TIME_MAX
     {
-        let from = [(index, offset)].into();
-        let mut fetcher = Fetcher::new(topic.name.clone(), from, IsolationLevel::ReadUncommitted);
-        // The wait is for a broker that throttles, or whose high watermark is behind after an election.
-        match block_on(fetcher.poll(&mut *view.cluster, Duration::from_millis(100), |_| ())) {
-            Ok(mut fetched) => {
-                let all = fetched.pop().map_or_default(|it| it.records);
-                let place = (index, fetcher.positions[&index]);
-                // Small values may have long JSON, so one fetch can take long too. The wait for schemas has its own limit.
-                let fetched_at = Instant::now();
-                search.take(place, &all, |record| {
-                    if fetched_at.elapsed() > READ_TIME_MAX + decoder.waited {
-                        return ControlFlow::Break(());
-                    }
-                    let decoded = decoder.record(record);
-                    let row = || records::row(&topic.name, index, record, &decoded, false);
-                    ControlFlow::Continue(filter.matches(record, &decoded).then(row))
-                });
+        let mut reader = Reader::of_partition(&topic.name, index, offset..ranges[&index].1);
+        let all = match reader.poll(&mut view.cluster, FETCH_WAIT, |_| search.has_lost = true) {
+            Ok(mut fetched) => fetched.pop().map_or_default(|it| it.records),
+            Err(failure) => {
+                failed = Some(view.part(Err(failure)));
+                break;
             }
-            Err(why) => failed = Some(Failure::from(why)),
-        }
+        };
+        // Small values may have long JSON, so one fetch can take long too. The wait for schemas has its own limit.
+        let fetched_at = Instant::now();
+        search.take((index, reader.position(index)), &all, |record| {
+            if !times.contains(&record.timestamp.0) {
+                return ControlFlow::Continue(None);
+            }
+            if fetched_at.elapsed() > READ_TIME_MAX + decoder.waited {
+                return ControlFlow::Break(());
+            }
+            let decoded = decoder.record(record);
+            let row = || records::row(&topic.name, index, record, &decoded, Within::List(text));
+            ControlFlow::Continue(filter.matches(record, &decoded).then(row))
+        });
     }
     // A time such as -1h must mean the same on the next page.
     let [from, until] = [from_ms, until_ms].map(|it| it.and_then(time_text).unwrap_or_default());
-    let is_partial = !missing.is_empty() || view.asked("partial") == "1";
+    let is_partial = !missing.is_empty() || search.has_lost || view.asked("partial") == "1";
     let more = search.cursor().map(|next| {
         let query = [
             ("name", &*topic.name),
             ("text", text),
             ("key", key),
+            ("case", case),
             ("from", &*from),
             ("until", &*until),
             ("next", &*next),
@@ -102,9 +115,12 @@ fn results(view: &mut View<'_>, topic: &Topic) -> Result<Html, Failure> {
     });
     let found = search.matches().len();
     Ok(html! {
-        @if let Some(why) = &failed { (failure(why)) }
+        @if let Some(failed) = failed { (failed) }
         @if !missing.is_empty() {
             div.finding.warning { p { b { "These partitions were not searched, because their leaders do not answer: " (doctor::some_of(&missing)) } } }
+        }
+        @if search.has_lost {
+            div.finding.warning { p { b { "Records were deleted before the search reached them." } } }
         }
         @if let Some(why) = &decoder.first_failure {
             div.finding.warning {
@@ -114,9 +130,13 @@ fn results(view: &mut View<'_>, topic: &Topic) -> Result<Html, Failure> {
         }
         p.note {
             b { (found) @if found == 1 { " match" } @else { " matches" } }
-            " in " (count(search.records)) " records (" (bytes(search.bytes)) "). "
-            @if let Some(more) = &more { "There are more records. " a href=(more) { "Continue" } }
-            @else if is_partial { "The search has ended, but some partitions were not searched." }
+            " in " (counted(search.records, "record")) " (" (bytes(search.bytes)) "). "
+            @if let Some(more) = &more {
+                b { "The search is not complete. " } "It has yet to read " (counted(search.unread(), "offset")) ". "
+                @if search.has_passed(times.end) { "Each partition has passed Until, so only records with timestamps out of order can still match. " }
+                a href=(more) { "Continue" }
+            }
+            @else if is_partial { "The search has ended, but some records were not searched." }
             @else { "The search is complete." }
         }
         @if found > 0 {
@@ -127,31 +147,21 @@ fn results(view: &mut View<'_>, topic: &Topic) -> Result<Html, Failure> {
 }
 
 /// The first offset and the end of each partition whose leader answers.
-fn ranges(
-    view: &mut View<'_>,
-    topic: &Topic,
-    from_ms: Option<i64>,
-    until_ms: Option<i64>,
-) -> BTreeMap<i32, (i64, i64)> {
-    let mut offsets =
-        |at| survey::offsets(&mut view.cluster, &view.serving, |it| it == topic.name, at);
-    let starts = offsets(from_ms.unwrap_or(survey::START));
-    let ends = offsets(survey::END);
-    let untils = until_ms.map(offsets);
-    let ranges = ends.iter().filter_map(|(place, end)| {
-        // The offset is -1 if no record is as late.
-        let or_end = |offset: i64| if offset < 0 { *end } else { offset };
-        let until = *untils.as_ref().unwrap_or(&ends).get(place)?;
-        Some((place.1, (or_end(*starts.get(place)?), or_end(until))))
-    });
-    ranges.collect()
+fn ranges(cluster: &mut Cluster, topic: &Topic, start: Start) -> BTreeMap<i32, (i64, i64)> {
+    let mut ranges = BTreeMap::new();
+    for indices in topic.by_leader(&topic.led(&topic.indices())).unwrap_or_default().values() {
+        let Ok(ends) = cluster.offsets(&topic.name, indices, survey::END) else { continue };
+        let starts = start.positions(cluster, &topic.name, &ends, IsolationLevel::ReadUncommitted);
+        ranges.extend(starts.into_iter().flatten().map(|(index, at)| (index, (at, ends[&index]))));
+    }
+    ranges
 }
 
-fn time(text: &str) -> Result<Option<i64>, Failure> {
-    let text = text.trim();
+fn time(view: &View<'_>, key: &str, title: &str) -> Result<Option<i64>, Failure> {
+    let text = view.asked(key).trim();
     match parse_time_or_ago(text, now_ms()) {
         None if !text.is_empty() => Err(Failure::Usage(format!(
-            "{text} is not a time.\nWrite `2026-03-01T12:00` for UTC, `2026-03-01T12:00+01:00` with a zone, or `-1h` for an hour ago."
+            "{title}: {text} is not a time.\nWrite `2026-03-01T12:00` for UTC, `2026-03-01T12:00+01:00` with a zone, `-1h` for an hour ago, or `now`."
         ))),
         time => Ok(time.map(|ms| ms.max(0))),
     }

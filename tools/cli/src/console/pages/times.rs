@@ -3,7 +3,7 @@
 use flowstone_wire::symptoms::{RequestTimes, SlowRequests};
 use maud::{Html, html};
 
-use super::parts::{UNKNOWN, count, link, span};
+use super::parts::{UNKNOWN, count, counted, link, span};
 use crate::doctor::ClusterFacts;
 
 /// The slow requests that are shown, the latest first.
@@ -22,7 +22,7 @@ pub fn sections(facts: &ClusterFacts) -> Html {
                 tr { th { "Node" } th { "Request" } th { "Waited for" } th { "Stage" } th { "Partition" } th.n { "Time" } th.n { "Count" } th.n { "Latest" } }
                 @for (broker, requests) in slow.iter().take(SLOW_ROWS_MAX) { (slow_row(*broker, requests)) }
             }
-            @if slow.len() > SLOW_ROWS_MAX { p.note { (count(slow.len() - SLOW_ROWS_MAX)) " older rows are not shown." } }
+            @if slow.len() > SLOW_ROWS_MAX { p.note { "Not shown: " (counted(slow.len() - SLOW_ROWS_MAX, "older row")) "." } }
         }
         @if let Some((_, first)) = rows.first() {
             h2 { "Where the time goes" }

@@ -5,10 +5,14 @@ use std::collections::BTreeMap;
 
 use maud::{Html, html};
 
-use super::parts::{badge, bytes, count, filter, known, link, paged, tile};
+use super::parts::{
+    badge, bytes, count, filter, is_filtered_in, known, link, marked, nothing_found, paged, rate,
+    tile,
+};
 use super::{View, chart};
 use crate::client::{Partition, Topic};
 use crate::commands::partitions::Place;
+use crate::commands::produce::now_ms;
 use crate::console::history::Measure;
 use crate::failure::Failure;
 use crate::survey;
@@ -66,15 +70,15 @@ fn size_of(sizes: &BTreeMap<Place, u64>, topic: &Topic) -> String {
 }
 
 /// All topics, the broken ones first.
-#[expect(clippy::unnecessary_wraps, reason = "all pages have one type")]
 pub fn list(view: &mut View<'_>) -> Result<Html, Failure> {
-    view.history.sample(&mut view.cluster, &view.serving, |_| true);
+    let broker = view.broker("broker", "Broker")?;
+    view.sample(|_| true);
+    let now = now_ms();
     let remote = remote_sizes(view, |_| true);
     let sizes = sizes(view);
-    let wanted = view.asked("filter").trim();
+    let wanted = view.asked("filter");
     let mut topics: Vec<&Topic> =
-        view.cluster.topics().values().filter(|it| it.name.contains(wanted)).collect();
-    let broker = view.asked("broker").parse::<i32>().ok();
+        view.cluster.topics().values().filter(|it| is_filtered_in(&it.name, wanted)).collect();
     if let Some(id) = broker {
         topics.retain(|topic| topic.partitions.iter().any(|it| it.replicas.contains(&id)));
     }
@@ -85,33 +89,34 @@ pub fn list(view: &mut View<'_>) -> Result<Html, Failure> {
         table {
             tr { th { "Topic" } th { "State" } th.n { "Partitions" } th.n { "Replicas" } (size_headers(&remote)) th.n { "Records a second" } th {} }
             @for topic in shown {
-                @let rates = view.history.of_topics(Measure::RecordsIn, [*topic]);
+                @let rates = view.history.of_topic(Measure::RecordsIn, topic);
                 tr {
-                    td { a href=(link("topic", &[("name", &topic.name)])) { (topic.name) } }
+                    td { a href=(link("topic", &[("name", &topic.name)])) { (marked(&topic.name, wanted)) } }
                     td { (Health::of_topic(topic).badge()) }
                     td.n { (count(topic.partitions.len())) }
                     td.n { (known(topic.partitions.first(), |it| count(it.replicas.len()))) }
                     td.n { (size_of(&sizes, topic)) }
                     @if !remote.is_empty() { td.n { (size_of(&remote, topic)) } }
-                    td.n { (chart::latest(&rates)) }
+                    td.n { (known(chart::latest(&rates, now), rate)) }
                     td { (chart::line(&rates)) }
                 }
             }
         }
-        @if topics.is_empty() { p.note { "There is no such topic that you may describe." } }
+        @if topics.is_empty() { (nothing_found(view, "topic")) }
         (pages)
     })
 }
 
 /// One topic, with its broken partitions first.
 pub fn one(view: &mut View<'_>) -> Result<Html, Failure> {
-    let topic = view.topic(view.asked("name"))?;
+    let topic = view.topic(view.required("name", "Name")?)?;
     let is_it = |name: &str| name == topic.name;
-    let ends = view.history.sample(&mut view.cluster, &view.serving, is_it);
+    let ends = view.sample(is_it);
+    let now = now_ms();
     let starts = survey::offsets(&mut view.cluster, &view.serving, is_it, survey::START);
     let remote = remote_sizes(view, is_it);
     let sizes = sizes(view);
-    let rates = view.history.of_topics(Measure::RecordsIn, [&topic]);
+    let rates = view.history.of_topic(Measure::RecordsIn, &topic);
     let mut partitions: Vec<&Partition> = topic.partitions.iter().collect();
     partitions.sort_by_key(|it| Reverse(Health::of(it)));
     let (shown, pages) = paged(view, &partitions);
@@ -121,9 +126,9 @@ pub fn one(view: &mut View<'_>) -> Result<Html, Failure> {
             (tile("Partitions", &count(partitions.len()), ""))
             (tile("Size of one replica", &size_of(&sizes, &topic), ""))
             @if !remote.is_empty() { (tile("Size in tiered storage", &size_of(&remote, &topic), "")) }
-            (tile("Records a second", &chart::latest(&rates), ""))
+            (tile("Records a second", &known(chart::latest(&rates, now), rate), ""))
         }
-        (chart::large(&rates))
+        (chart::large(&rates, now))
         h2 { "Partitions" }
         table {
             tr { th { "Partition" } th { "State" } th { "Leader" } th { "Replicas" } th.n { "Start" } th.n { "End" } (size_headers(&remote)) th.n { "Records a second" } th {} th {} }
@@ -139,7 +144,7 @@ pub fn one(view: &mut View<'_>) -> Result<Html, Failure> {
                     td.n { (known(ends.get(&place).copied(), count)) }
                     td.n { (known(sizes.get(&place).copied(), bytes)) }
                     @if !remote.is_empty() { td.n { (known(remote.get(&place).copied(), bytes)) } }
-                    td.n { (chart::latest(&rates)) }
+                    td.n { (known(chart::latest(&rates, now), rate)) }
                     td { (chart::line(&rates)) }
                     td { a href=(link("records", &[("topic", &topic.name), ("partition", &it.index.to_string())])) { "Records" } }
                 }

@@ -5,6 +5,7 @@ use maud::{Html, html};
 use super::parts::{bytes, known, link, rate};
 use super::{View, chart};
 use crate::client::Topic;
+use crate::commands::produce::now_ms;
 use crate::console::history::{Measure, Rates};
 
 /// The charts show so many milliseconds.
@@ -29,13 +30,11 @@ const COLUMNS: [Column; 4] = [
 
 /// Takes a sample, and shows the topics that are not internal.
 pub fn section(view: &mut View<'_>) -> Html {
-    view.history.sample(&mut view.cluster, &view.serving, |_| true);
+    view.sample(|_| true);
     let has_counters = view.history.sample_counters(&mut view.cluster, &view.serving);
     let columns = if has_counters { &COLUMNS[..] } else { &COLUMNS[..1] };
     let topics: Vec<&Topic> = view.cluster.topics().values().filter(|it| !it.internal).collect();
-    let recent = |measure, topics: &[&Topic]| {
-        recent(view.history.of_topics(measure, topics.iter().copied()))
-    };
+    let now = now_ms();
     // Records weigh little beside bytes, so they decide only where the bytes are not known.
     let load = |topic: &Topic| {
         let rates = columns.iter().filter_map(|it| view.history.latest(it.measure, topic));
@@ -49,8 +48,8 @@ pub fn section(view: &mut View<'_>) -> Html {
         h2 { "Traffic" }
         div.charts {
             @for Column { measure, title, text } in columns {
-                @let rates = recent(*measure, &topics);
-                (chart::scaled(&html! { (title) b { (known(latest(&rates), text)) } }, &rates, *text))
+                @let rates = recent(view.history.of_cluster(*measure, view.user), now);
+                (chart::scaled(&html! { (title) b { (known(chart::latest(&rates, now), text)) } }, &rates, *text, now))
             }
         }
         @if !has_counters {
@@ -63,7 +62,7 @@ pub fn section(view: &mut View<'_>) -> Html {
                     tr {
                         td { a href=(link("topic", &[("name", &topic.name)])) { (topic.name) } }
                         @for it in columns { td.n { (known(view.history.latest(it.measure, topic), it.text)) } }
-                        td { (chart::line(&recent(Measure::RecordsIn, &[topic]))) }
+                        td { (chart::line(&recent(view.history.of_topic(Measure::RecordsIn, topic), now))) }
                     }
                 }
             }
@@ -71,14 +70,9 @@ pub fn section(view: &mut View<'_>) -> Html {
     }
 }
 
-fn recent(mut rates: Rates) -> Rates {
-    let newest = rates.last().map_or(0, |(at, _)| *at);
-    rates.retain(|(at, _)| newest - at <= SHOWN_MS);
+fn recent(mut rates: Rates, now_ms: i64) -> Rates {
+    rates.retain(|(at, _)| now_ms - at <= SHOWN_MS);
     rates
-}
-
-fn latest(rates: &Rates) -> Option<f32> {
-    rates.last().map(|(_, rate)| *rate)
 }
 
 fn records_text(per_second: f32) -> String {

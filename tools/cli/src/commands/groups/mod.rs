@@ -1,6 +1,8 @@
 //! `flowstone groups`: what kafka-consumer-groups does.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod show;
+
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
@@ -8,25 +10,28 @@ use clap::{Args, Subcommand};
 use flowstone_wire::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
-use flowstone_wire::messages::{
-    DeleteGroupsRequest, GroupId, ListGroupsRequest, OffsetDeleteRequest,
-};
+use flowstone_wire::messages::{DeleteGroupsRequest, GroupId, OffsetDeleteRequest};
 use flowstone_wire::{ErrorCode, string, topic_name};
 use serde_json::json;
 
-use super::change::fail_with_last;
 use super::for_each;
-use super::group_members::{Group, described, readers};
-use super::offsets::KnownOffsets;
 use super::offsets_file;
 use super::share_offsets::{self, Offsets};
 use crate::Common;
 use crate::client::{Cluster, commit_without_member, committed, until};
 use crate::failure::{Failure, check};
-use crate::output::{Table, done, print_json, say};
+use crate::lag::{Group, counted, described};
+use crate::output::{Table, done, say};
 use crate::time::Time;
 
-const LIST_EXAMPLES: &str = "Examples:\n  flowstone groups list\n  flowstone groups list --json";
+const LIST_EXAMPLES: &str = "\
+Examples:
+  flowstone groups list                  all groups with their lag, the worst first
+  flowstone groups list --topic orders   who reads a topic
+  flowstone groups list '^billing-'
+  flowstone groups list --json | jq -r '.[] | select(.behind).group'
+
+A figure such as >=19 is a lower bound. The exit status is 3 or 4 if a coordinator does not answer, because groups are missing then.";
 const DESCRIBE_EXAMPLES: &str = "\
 Examples:
   flowstone groups describe billing             committed offsets and lag of each partition
@@ -50,9 +55,9 @@ const DELETE_OFFSETS_EXAMPLES: &str =
 /// `flowstone groups`.
 #[derive(Subcommand, Debug)]
 pub enum Groups {
-    /// List groups
+    /// List groups, with their lag and its cause
     #[command(after_help = LIST_EXAMPLES)]
-    List,
+    List(show::List),
     /// Show a group's offsets and lag, or its members
     #[command(after_help = DESCRIBE_EXAMPLES)]
     Describe {
@@ -119,8 +124,8 @@ struct Target {
     /// By this many offsets; a negative number goes back
     #[arg(long, value_name = "COUNT", allow_hyphen_values = true)]
     shift_by: Option<i64>,
-    /// To the first record at or after this time
-    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
+    /// To the first record at or after this time. A time, or a time span before now such as -1h
+    #[arg(long, value_name = "TIME", value_parser = Time::parse_or_ago, allow_hyphen_values = true)]
     to_time: Option<Time>,
     /// To the committed offset, or to the end where there is none
     #[arg(long)]
@@ -142,9 +147,9 @@ impl Groups {
     pub fn run(self, common: &Common) -> anyhow::Result<()> {
         let mut cluster = common.connect()?;
         match self {
-            Self::List => list(common, &mut cluster),
-            Self::Describe { group, members: false } => describe(common, &mut cluster, &group),
-            Self::Describe { group, members: true } => members(common, &mut cluster, &group),
+            Self::List(list) => list.run(common, &mut cluster),
+            Self::Describe { group, members: false } => show::offsets(common, &mut cluster, &group),
+            Self::Describe { group, members: true } => show::members(common, &mut cluster, &group),
             Self::ResetOffsets(reset) => reset.run(common, &mut cluster),
             Self::Delete { groups } => for_each(&groups, |group| {
                 delete(&mut cluster, group)?;
@@ -153,7 +158,8 @@ impl Groups {
             }),
             Self::DeleteOffsets { group, topic } => {
                 let names: Vec<_> = topic.iter().map(|scope| &*scope.topic).collect();
-                if described(&mut cluster, &group).is_ok_and(|it| it.is_some_and(|it| it.is_share))
+                if described(&mut cluster, &group)
+                    .is_ok_and(|it| it.is_some_and(|it| it.is_share()))
                 {
                     ensure!(
                         topic.iter().all(|scope| scope.partitions.is_empty()),
@@ -171,178 +177,26 @@ impl Groups {
     }
 }
 
-fn list(common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
-    cluster.refresh(Some(&[]))?;
-    let brokers: Vec<i32> = cluster.brokers.keys().copied().collect();
-    let mut groups = BTreeMap::new();
-    let mut failures = Vec::new();
-    for broker in brokers {
-        let listed = cluster.call(broker, |_| ListGroupsRequest::default()).and_then(|response| {
-            let found = response.groups.into_iter();
-            groups.extend(found.map(|group| (group.group_id.to_string(), (group, broker))));
-            check(|| format!("groups of broker {broker}"), response.error_code, None)
-        });
-        if let Err(failure) = listed {
-            eprintln!("flowstone: the groups of broker {broker} are missing from the list");
-            failures.push(failure);
-        }
-    }
-    let mut table = Table::new(&["group", "state", "type", "protocol_type", "coordinator"]);
-    for (name, (group, broker)) in groups {
-        let state = json!(&*group.group_state);
-        let kind = json!(&*group.group_type);
-        table.push([json!(name), state, kind, json!(&*group.protocol_type), json!(broker)]);
-    }
-    table.print(common.json)?;
-    fail_with_last(failures)
-}
-
-fn describe(common: &Common, cluster: &mut Cluster, group: &str) -> anyhow::Result<()> {
-    let known = described(cluster, group)?;
-    let (offsets, lags) = offsets_of(cluster, group, known.as_ref())?;
-    if known.is_none() && offsets.is_empty() {
-        let code = ErrorCode::GroupIdNotFound as i16;
-        return Err(Failure::Refused { what: format!("group {group}"), code, message: None }.into());
-    }
-    let readers = readers(known.as_ref());
-    let mut partitions: BTreeSet<(String, i32)> = readers.keys().cloned().collect();
-    for (topic, committed) in &offsets {
-        partitions.extend(committed.keys().map(|index| (topic.clone(), *index)));
-    }
-    let (ends, failures) = ends(cluster, &partitions)?;
-    let mut table =
-        Table::new(&["topic", "partition", "committed", "end", "lag", "member", "client", "host"]);
-    let mut total = 0;
-    for place in partitions {
-        let committed = offsets.get(&place.0).and_then(|offsets| offsets.get(&place.1)).copied();
-        let end = ends.get(&place).copied();
-        let told = lags.get(&place.0).and_then(|lags| lags.get(&place.1)).copied();
-        let lag = told.or_else(|| lag(committed, end));
-        total += lag.unwrap_or(0);
-        let reader = readers.get(&place).copied();
-        table.push([
-            json!(place.0),
-            json!(place.1),
-            json!(committed),
-            json!(end),
-            json!(lag),
-            json!(reader.map(|member| &member.id)),
-            json!(reader.map(|member| &member.client)),
-            json!(reader.map(|member| &member.host)),
-        ]);
-    }
-    let state = known.as_ref().map_or("-", |group| &*group.state);
-    let count = known.as_ref().map_or(0, |group| group.members.len());
-    if common.json {
-        let document = json!({ "group": group, "state": state, "members": count, "lag": total, "offsets": table.to_json() });
-        print_json(&document)?;
-    } else {
-        say(format_args!("{group}  {state}, {count} members, lag {total}"))?;
-        table.print(false)?;
-    }
-    fail_with_last(failures)
-}
-
-/// The offsets of a group. A share group also has its lags, because records after its start offsets may be done.
-fn offsets_of(
-    cluster: &mut Cluster,
-    id: &str,
-    group: Option<&Group>,
-) -> Result<(Offsets, Offsets), Failure> {
-    if group.is_some_and(|group| group.is_share) {
-        share_offsets::offsets_and_lags(cluster, id)
-    } else {
-        Ok((committed(cluster, id)?, Offsets::new()))
-    }
-}
-
-/// How many consumers a group has, and how many records it has not committed yet.
-pub fn members_and_lag(cluster: &mut Cluster, group: &str) -> Result<(usize, i64), Failure> {
-    let members = described(cluster, group)?.map_or(0, |group| group.members.len());
-    let committed = committed(cluster, group)?;
-    let committed = committed.into_iter().flat_map(|(topic, offsets)| {
-        offsets.into_iter().map(move |(index, offset)| ((topic.clone(), index), offset))
-    });
-    let committed: BTreeMap<(String, i32), i64> = committed.collect();
-    let (ends, mut failures) = ends(cluster, &committed.keys().cloned().collect())?;
-    failures.pop().map_or(Ok(()), Err)?;
-    let lags =
-        committed.iter().filter_map(|(at, offset)| lag(Some(*offset), ends.get(at).copied()));
-    Ok((members, lags.sum()))
-}
-
-/// Records that a group has not committed yet.
-fn lag(committed: Option<i64>, end: Option<i64>) -> Option<i64> {
-    Some((end? - committed?).max(0))
-}
-
-/// The end offsets, by topic and partition.
-type Ends = BTreeMap<(String, i32), i64>;
-
-/// Where partitions end, and why some ends are missing. A topic that was deleted since has no end.
-fn ends(
-    cluster: &mut Cluster,
-    partitions: &BTreeSet<(String, i32)>,
-) -> Result<(Ends, Vec<Failure>), Failure> {
-    let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-    for (topic, index) in partitions {
-        by_topic.entry(topic).or_default().push(*index);
-    }
-    let mut ends = BTreeMap::new();
-    let mut known = KnownOffsets::default();
-    for (topic, indices) in by_topic {
-        match known.ask(cluster, topic, &indices, -1) {
-            Ok(found) => {
-                ends.extend(found.into_iter().map(|(index, end)| ((topic.to_owned(), index), end)));
-            }
-            Err(failure) if failure.is(ErrorCode::UnknownTopicOrPartition) => {}
-            Err(failure) => return Err(failure),
-        }
-    }
-    if !known.leaderless.is_empty() {
-        known.failures.push(Failure::Refused {
-            what: Vec::from_iter(known.leaderless).join(", "),
-            code: ErrorCode::LeaderNotAvailable as i16,
-            message: Some("the lag does not include partitions without a leader".to_owned()),
-        });
-    }
-    Ok((ends, known.failures))
-}
-
-fn members(common: &Common, cluster: &mut Cluster, id: &str) -> anyhow::Result<()> {
-    let group = described(cluster, id)?.ok_or_else(|| Failure::Refused {
-        what: format!("group {id}"),
-        code: ErrorCode::GroupIdNotFound as i16,
-        message: None,
-    })?;
-    let mut table = Table::new(&["member", "instance", "client", "host", "partitions"]);
-    for member in &group.members {
-        let partitions = member.partitions.iter().map(|(topic, index)| format!("{topic}-{index}"));
-        table.push([
-            json!(member.id),
-            json!(member.instance),
-            json!(member.client),
-            json!(member.host),
-            json!(partitions.collect::<Vec<_>>()),
-        ]);
-    }
-    if !common.json {
-        say(format_args!("{id}  {}, protocol {}", group.state, group.assignor))?;
-    }
-    Ok(table.print(common.json)?)
-}
-
 impl Reset {
     fn run(&self, common: &Common, cluster: &mut Cluster) -> anyhow::Result<()> {
         let known = described(cluster, &self.group)?;
-        if let Some(group) = &known
-            && !group.members.is_empty()
-        {
-            let what = format!("group {} has {} members", self.group, group.members.len());
+        if let Some(members @ 1..) = known.as_ref().and_then(Group::member_count) {
+            let what = format!("group {} has {}", self.group, counted(members as i64, "member"));
             let code = ErrorCode::NonEmptyGroup as i16;
             return Err(Failure::Refused { what, code, message: None }.into());
         }
-        let (current, _) = offsets_of(cluster, &self.group, known.as_ref())?;
+        let is_share = known.as_ref().is_some_and(Group::is_share);
+        let current = if is_share {
+            share_offsets::start_offsets(cluster, &self.group)?
+        } else {
+            committed(cluster, &self.group)?
+        };
+        if known.is_none() && current.is_empty() {
+            let name = &self.group;
+            eprintln!(
+                "flowstone: group {name} does not exist, so a reset creates it. `flowstone groups list` shows the groups."
+            );
+        }
         let of_file = self.target.from_file.as_ref().map(|path| {
             let bytes = std::fs::read(path).map_err(|error| error.to_string());
             let offsets = bytes.and_then(|bytes| offsets_file::parse(&bytes, &self.group));
@@ -391,7 +245,7 @@ impl Reset {
             wanted.entry(scope.topic).or_default().extend(new);
         }
         if self.execute {
-            let changed = if known.is_some_and(|group| group.is_share) {
+            let changed = if is_share {
                 share_offsets::reset(cluster, &self.group, &wanted)
             } else {
                 commit_without_member(cluster, &self.group, &wanted)
@@ -518,12 +372,5 @@ mod tests {
         assert_eq!(scope("orders"), Ok(all.clone()));
         assert_eq!(scope("orders:0,3"), Ok(Scope { partitions: vec![0, 3], ..all }));
         assert!(scope(":1").is_err() && scope("a:b").is_err());
-    }
-
-    #[test]
-    fn lag_needs_both_ends() {
-        assert_eq!(lag(Some(3), Some(10)), Some(7));
-        assert_eq!(lag(Some(12), Some(10)), Some(0), "committed behind a truncated end");
-        assert_eq!((lag(None, Some(10)), lag(Some(3), None)), (None, None));
     }
 }
