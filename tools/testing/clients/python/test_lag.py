@@ -3,6 +3,7 @@
 import json
 import re
 import resource
+import shutil
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -328,5 +329,8 @@ def test_the_lags_of_2_000_groups_with_30_000_partitions_take_under_three_second
     took = time.monotonic() - began
     command, of_broker = (after - first for first, after in zip(before, cpu_seconds(), strict=True))
     print(f"{took:.2f} s, with {command:.2f} s of CPU in the command and {of_broker:.2f} s in the broker")
+    # Removing so many files can take minutes, which would count for the first test of the next run.
+    broker.kill()
+    shutil.rmtree(broker.data)
     assert [(row["lag"], row["lag_is_exact"], row["lag_seconds"] is not None) for row in groups] == [(15, True, True)] * 2_000
     assert took < 3
