@@ -152,7 +152,7 @@ impl<N: Network + Clone> Flow<N> {
         let target = &mut clients.1;
         all.retain(|(topic, it)| {
             !(it.create.is_empty() && it.remove.is_empty())
-                || (is_exact && topic.copied != it.copied)
+                || (is_exact && topic.history != it.history)
         });
         if is_exact && only_following && !all.is_empty() {
             let names = following(target, all.iter().map(|it| &it.0.copy)).await?;
@@ -163,7 +163,7 @@ impl<N: Network + Clone> Flow<N> {
             if steps.closes && may_write(target, &topic.copy).await? {
                 steps.keep_access(&self.target.likely_principals().await?);
             }
-            let [first, last] = steps.lists(&topic.copied).map(|it| it.filter(|_| is_exact));
+            let [first, last] = steps.histories(&topic.history).map(|it| it.filter(|_| is_exact));
             before.extend(first.map(|it| (topic.copy.clone(), it)));
             after.extend(last.map(|it| (topic.copy.clone(), it)));
         }
@@ -210,7 +210,7 @@ impl<N: Network + Clone> Flow<N> {
         if topics.iter().any(Copying::needs_given) {
             Box::pin(self.check_first_site(source, target, &mut topics)).await?;
         }
-        let topics = topics.into_iter().map(|it| it.with_list(&stored));
+        let topics = topics.into_iter().map(|it| it.with_history(&stored));
         let mut topics: Vec<_> = topics.filter(|it| it.may_have_steps(&ours)).collect();
         if topics.is_empty() {
             return Ok(Vec::new());
@@ -248,12 +248,12 @@ impl<N: Network + Clone> Flow<N> {
             if topic.is_restored {
                 continue;
             }
-            let before = Lineage::among(&topic.given);
-            if lineage.is_none() && !target.is_proof_of(&before, topic.is_copy_tiered) {
+            let before = &topic.given.lineage;
+            if lineage.is_none() && !target.is_proof_of(before, topic.is_copy_tiered) {
                 lineage = Some(target.lineage().await?);
             }
             let has_lost =
-                |now: &Lineage| !target.is_proof_of(&before, true) && now.has_lost(&before);
+                |now: &Lineage| !target.is_proof_of(before, true) && now.has_lost(before);
             if topic.is_copy_tiered
                 && (topic.has_lost_given() || lineage.as_ref().is_some_and(has_lost))
             {

@@ -2,18 +2,19 @@
 //!
 //! The target keeps the list in a compacted topic, so a revocation also arrives if no mirror was running.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use flowstone_client::{Cluster, Error, Network};
 use serde_json::json;
 
+use crate::acl_steps::AclHistory;
 use crate::flow::Flow;
 use crate::records::keyed;
 use crate::rights::unless_refused;
 use crate::topics::{read_internal, write_internal};
 
-/// The digests of the copied ACLs, by the name of the mirror topic.
-pub(crate) type CopiedAcls = BTreeMap<String, BTreeSet<String>>;
+/// The history of each copy, by its name.
+pub(crate) type CopiedAcls = BTreeMap<String, AclHistory>;
 
 impl<N: Network + Clone> Flow<N> {
     /// What the target has stored. Without the permission for that topic, it is what this process has copied.

@@ -11,6 +11,7 @@ use flowstone_client::{Configs, Topic};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::acl_steps::RuleId;
 use crate::topic_configs::VALIDATION;
 
 /// The beginning of a restored topic's mark, which `flowstone backup restore` writes.
@@ -56,8 +57,8 @@ pub struct Mark {
     pub offsets: Vec<(i64, i64)>,
     /// The topic's own configs at its promotion, or at its return. They show which configs were changed since.
     pub base_configs: Option<Configs>,
-    /// The digests of its ACLs at its promotion. `None` if they could not be read.
-    pub promoted_acls: Option<BTreeSet<String>>,
+    /// Its ACLs at its promotion. `None` if they could not be read.
+    pub promoted_acls: Option<BTreeSet<RuleId>>,
     /// When the topic returned, its source's configs would have deleted records that it keeps.
     #[serde(alias = "owner_unknown")]
     pub keeps_more: bool,
@@ -229,7 +230,7 @@ mod tests {
             (2, true, &[(50, 51), (0, 0)][..])
         );
         assert_eq!([0, 2].map(|index| mark.promoted_at(index)), [Some(50), Some(0)]);
-        assert_eq!(mark.promoted_acls, Some(["0a".to_owned()].into()));
+        assert_eq!(mark.promoted_acls, Some(["0a".to_owned().into()].into()));
         assert_eq!(mark.base_configs, Some([("k".to_owned(), "v".to_owned())].into()));
         assert_eq!(Mark::parse(&mark.to_string()), mark);
         let wide = Mark { offsets: vec![(1 << 40, 1 << 40); 5000], ..mark.clone() };
@@ -242,6 +243,7 @@ mod tests {
         for text in [
             r#"c/t {"alias":"a","offsets":[[5,1]],"promotion":1,"protected":true,"rule":"r"}"#,
             r#"c/t/fenced {"original":true}"#,
+            r#"c/t {"promoted_acls":["-ff","0a"],"promotion":1}"#,
             r#"c/t/closing {"original":true,"promotion":1}"#,
             r#"c/t/saving {"configs":{},"original":true,"promotion":1}"#,
             r#"c/t/filling {"compacted":true,"configs":{"retention.ms":"1"},"offsets":[[5,1]],"promotion":2}"#,

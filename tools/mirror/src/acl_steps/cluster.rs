@@ -6,7 +6,7 @@ use flowstone_client::Acl;
 use flowstone_plan::{Access, Rule};
 use flowstone_types::{AclPattern, AclResource};
 
-use super::entries::{entry, reading};
+use super::RuleId;
 
 /// The most ACLs that a mark lists. Each takes 20 bytes.
 const MARKED_MAX: usize = 500;
@@ -58,9 +58,9 @@ impl ClusterAcls {
     }
 
     /// The value of [`super::Copying::at_promotion`] for a topic that is promoted now. `None` if it does not fit into a mark.
-    pub fn digests(&self, topic: &str) -> Option<BTreeSet<String>> {
+    pub fn digests(&self, topic: &str) -> Option<BTreeSet<RuleId>> {
         let rules = self.granted(topic).0;
-        (rules.len() <= MARKED_MAX).then(|| rules.iter().map(|it| entry(&reading(it))).collect())
+        (rules.len() <= MARKED_MAX).then(|| rules.iter().map(RuleId::reading).collect())
     }
 
     /// The rules that apply to it, with an ALLOW for everybody if it is known to be open to all.

@@ -10,11 +10,14 @@
 //!   not get that ALLOW back. For any other topic it is [`AclSteps::doubtful`], and the return names it.
 
 mod cluster;
-mod entries;
+mod history;
+mod rule_id;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use cluster::ClusterAcls;
+pub(crate) use history::AclHistory;
+pub(crate) use rule_id::RuleId;
 
 use std::collections::BTreeSet;
 
@@ -22,7 +25,8 @@ use flowstone_client::Lineage;
 use flowstone_plan::{Access, Rule};
 use flowstone_types::AclOperation;
 
-use self::entries::{KEPT, LAPSED, OWN, SOURCE, digest, entry, is_rule, own_entry, reading};
+use self::history::Lapse;
+use self::rule_id::{digest, reading};
 use crate::copied_acls::CopiedAcls;
 
 /// Which ACLs of its source a copy gets. In each scope, it loses the ALLOWs that the source has revoked.
@@ -49,17 +53,17 @@ pub struct Copying {
     pub is_first_site: bool,
     /// That topic has the ACLs of a backup. It may lack any DENY, and may have lost any ALLOW on purpose.
     pub is_restored: bool,
-    /// If the source was promoted in place of the copy: the digests of its ACLs at that time.
-    pub at_promotion: Option<BTreeSet<String>>,
+    /// If the source was promoted in place of the copy: its ACLs at that time.
+    pub at_promotion: Option<BTreeSet<RuleId>>,
     /// The number of that promotion.
     pub promotion: u32,
-    /// The list of the ACLs that the opposite flow has given the source. It stands in for digests that are not recorded.
-    pub given: BTreeSet<String>,
+    /// The history that the opposite flow has of the source. It stands in for an `at_promotion` that is not recorded.
+    pub given: AclHistory,
     /// The source's [`crate::mark::Mark::revoked`]. The copy gets none of these ALLOWs.
     pub revoked: BTreeSet<String>,
-    /// The digests of the ACLs that the mirror has given the copy.
-    pub copied: BTreeSet<String>,
-    /// The facts of the source's cluster that the list gets.
+    /// What the mirror has done to the copy so far.
+    pub history: AclHistory,
+    /// The facts of the source's cluster that the next history gets.
     pub lineage: Lineage,
     /// A new cluster may have got the source's topic id from a tiered store.
     pub is_source_tiered: bool,
@@ -76,8 +80,8 @@ pub(crate) struct AclSteps {
     pub remove: Vec<Rule>,
     /// The ALLOWs of `create` that the first site may have revoked before the promotion.
     pub doubtful: Vec<Rule>,
-    /// The new value of [`Copying::copied`].
-    pub copied: BTreeSet<String>,
+    /// The new value of [`Copying::history`].
+    pub history: AclHistory,
     /// The rules that apply to the copy after the steps.
     pub after: Access,
     /// Whether the steps give the first ACL to a copy that may be open to all. That ACL would also refuse the mirror.
@@ -85,18 +89,17 @@ pub(crate) struct AclSteps {
 }
 
 impl AclSteps {
-    /// The lists to store before the steps and after them, if they differ from the `stored` one. Each ACL that the mirror has
-    /// created is listed at all times.
-    pub fn lists(&self, stored: &BTreeSet<String>) -> [Option<BTreeSet<String>>; 2] {
-        let both = stored | &self.copied;
-        let last = (both != self.copied).then(|| self.copied.clone());
+    /// The histories to store before the steps and after them, if they differ from the `stored` one. Each ACL that the mirror
+    /// has created is listed at all times.
+    pub fn histories(&self, stored: &AclHistory) -> [Option<AclHistory>; 2] {
+        let both = stored.union(&self.history);
+        let last = (both != self.history).then(|| self.history.clone());
         [(both != *stored).then_some(both), last]
     }
 
-    /// Whether the copy keeps ACLs that its source has lost, and that the `stored` list does not know as such.
-    pub fn begins_to_keep(&self, stored: Option<&BTreeSet<String>>) -> bool {
-        let is_new = |it: &String| stored.is_none_or(|all| !all.contains(it));
-        self.copied.iter().any(|it| it.starts_with(KEPT) && is_new(it))
+    /// Whether the copy keeps ACLs that its source has lost, and that the `stored` history does not know as such.
+    pub fn begins_to_keep(&self, stored: Option<&AclHistory>) -> bool {
+        self.history.kept.iter().any(|it| stored.is_none_or(|stored| !stored.kept.contains(it)))
     }
 
     /// Lets the mirror keep the rights that everybody has on a copy which the steps close.
@@ -104,23 +107,22 @@ impl AclSteps {
         assert!(self.closes, "nobody gets a new right");
         for own in principals.iter().map(|it| Rule::all_for(it)) {
             self.create.retain(|it| *it != own && *it != Rule::placeholder());
-            self.copied.remove(&entry(&Rule::placeholder()));
-            self.copied.insert(own_entry(&own));
+            self.history.copied.remove(&RuleId::of(&Rule::placeholder()));
+            self.history.own.insert(RuleId::of(&own));
             self.create.insert(0, own);
         }
     }
 }
 
 impl Copying {
-    /// The same with its list from the target. A topic that has replaced the listed source, as in a rebuilt site, has never had
-    /// the listed ACLs.
-    pub fn with_list(mut self, stored: &CopiedAcls) -> Self {
-        self.copied = stored.get(&self.copy).cloned().unwrap_or_default();
-        self.lineage = Lineage::among(&self.copied);
-        let mut sources = self.copied.iter().filter_map(|it| it.strip_prefix(SOURCE));
-        if self.at_promotion.is_some() && sources.any(|id| id != self.source_id) {
-            // The facts stay, so that the list differs from its successor and is replaced.
-            self.copied.retain(|it| it.starts_with(OWN) || self.lineage.0.contains(it));
+    /// The same with its history from the target. A topic that has replaced the recorded source, as in a rebuilt site, has
+    /// never had the recorded ACLs.
+    pub fn with_history(mut self, stored: &CopiedAcls) -> Self {
+        self.history = stored.get(&self.copy).cloned().unwrap_or_default();
+        self.lineage = self.history.lineage.clone();
+        let is_replaced = self.history.source_ids.iter().any(|id| *id != self.source_id);
+        if self.at_promotion.is_some() && is_replaced {
+            self.history = self.history.without_source();
         }
         self
     }
@@ -129,17 +131,15 @@ impl Copying {
     /// had, until the source has that ACL again.
     pub fn see_lineage(&mut self, now: &Lineage, has_proof: bool) {
         if !has_proof && now.has_lost(&self.lineage) {
-            let listed = self.copied.iter().filter(|it| is_rule(it));
-            let had = listed.chain(self.at_promotion.iter().flatten());
-            let kept: Vec<String> = had.map(|it| [KEPT, it].concat()).collect();
-            self.copied.extend(kept);
+            let had = self.history.copied.iter().chain(self.at_promotion.iter().flatten());
+            self.history.kept.extend(had.cloned());
         }
         self.lineage = now.rounded();
     }
 
     /// Whether the source keeps ACLs that the copy has lost with its metadata, while the copy was the source.
     pub fn has_lost_given(&self) -> bool {
-        self.given.iter().any(|it| it.starts_with(KEPT))
+        !self.given.kept.is_empty()
     }
 
     /// Whether the steps depend on [`Self::given`].
@@ -149,7 +149,7 @@ impl Copying {
 
     /// Whether there can be any step, whatever the target has.
     pub(crate) fn may_have_steps(&self, source: &ClusterAcls) -> bool {
-        !self.copied.is_empty()
+        !self.history.is_empty()
             || source.literal(&self.source).next().is_some()
             || self.must_refuse(source)
     }
@@ -194,29 +194,14 @@ impl Copying {
             wanted.extend(denies);
         } else if !only_narrows
             && target.is_open == Some(true)
-            && after.0.iter().all(|it| self.is_own(it) && !wanted.contains(it))
+            && after.0.iter().all(|it| self.history.is_own(it) && !wanted.contains(it))
         {
             // Without the mirror's own ACL, the copy is open again.
             remove.extend(std::mem::take(&mut after.0));
         }
         let create: Vec<Rule> = wanted.iter().filter(|it| !literal.contains(it)).cloned().collect();
-        let mut copied: BTreeSet<String> =
-            wanted.iter().filter(|it| it.allows()).chain(&create).map(entry).collect();
-        for rule in literal.into_iter().filter(|it| !remove.contains(it)) {
-            copied.extend(self.is_own(rule).then(|| own_entry(rule)));
-            let is_back =
-                wanted.contains(rule) || (*rule == Rule::placeholder() && self.must_refuse(source));
-            if self.is_kept(rule) && !is_back {
-                copied.insert([KEPT, &entry(rule)].concat());
-            } else if !rule.allows() && (self.has_copied(rule) || self.is_kept(rule)) {
-                copied.insert(entry(rule));
-            }
-        }
-        copied.extend(self.lapsed(source));
-        if !(copied.is_empty() || self.source_id.is_empty()) {
-            copied.insert([SOURCE, &self.source_id].concat());
-            copied.extend(self.lineage.0.iter().cloned());
-        }
+        let remaining = literal.into_iter().filter(|it| !remove.contains(it));
+        let history = self.next_history(source, &wanted, &create, remaining);
         let closes = is_open && target.has_authorizer && !create.is_empty();
         let may_be_revoked = |it: &&Rule| {
             self.is_first_site && it.allows() && !self.is_new(it) && !present.includes(it)
@@ -227,7 +212,42 @@ impl Copying {
             .filter(|_| target.has_authorizer)
             .cloned()
             .collect();
-        AclSteps { create, remove, doubtful, copied, after, closes }
+        AclSteps { create, remove, doubtful, history, after, closes }
+    }
+
+    /// The history of a copy that gets the `created` rules, and keeps the `remaining` ones.
+    fn next_history<'a>(
+        &self,
+        source: &ClusterAcls,
+        wanted: &BTreeSet<Rule>,
+        created: &[Rule],
+        remaining: impl Iterator<Item = &'a Rule>,
+    ) -> AclHistory {
+        let before = &self.history;
+        let allows = wanted.iter().filter(|it| it.allows());
+        let mut next = AclHistory {
+            copied: allows.chain(created).map(RuleId::of).collect(),
+            lapsed: self.lapsed(source).collect(),
+            ..AclHistory::default()
+        };
+        for rule in remaining {
+            let id = RuleId::of(rule);
+            if before.is_own(rule) {
+                next.own.insert(id.clone());
+            }
+            let is_back =
+                wanted.contains(rule) || (*rule == Rule::placeholder() && self.must_refuse(source));
+            if before.is_kept(rule) && !is_back {
+                next.kept.insert(id);
+            } else if !rule.allows() && (before.has_copied(rule) || before.is_kept(rule)) {
+                next.copied.insert(id);
+            }
+        }
+        if !(next.is_empty() || self.source_id.is_empty()) {
+            next.source_ids.insert(self.source_id.clone());
+            next.lineage = self.lineage.clone();
+        }
+        next
     }
 
     /// Whether the scope has this rule of the source, for a copy with the `present` rules.
@@ -257,25 +277,26 @@ impl Copying {
         let is_deny = !rule.allows() && *rule != Rule::placeholder();
         (is_deny && self.is_restored)
             || !self.had(rule).unwrap_or(!is_deny)
-            || self.copied.contains(&self.lapsed_entry(&entry(&reading(rule))))
+            || self.history.lapsed.contains(&self.lapse(RuleId::reading(rule)))
     }
 
-    /// The list's entries for the rules of the promotion that the source lacks, or has lacked. Such a rule is new if it comes back.
-    fn lapsed(&self, source: &ClusterAcls) -> impl Iterator<Item = String> {
+    /// The rules of the promotion that the source lacks, or has lacked. Such a rule is new if it comes back.
+    fn lapsed(&self, source: &ClusterAcls) -> impl Iterator<Item = Lapse> {
         let now = source.digests(&self.source);
-        self.at_promotion.iter().flatten().filter_map(move |it| {
-            let is_missing = now.as_ref().is_some_and(|now| !now.contains(it));
-            Some(self.lapsed_entry(it)).filter(|lapsed| is_missing || self.copied.contains(lapsed))
+        let all = self.at_promotion.iter().flatten().map(|rule| self.lapse(rule.clone()));
+        all.filter(move |lapse| {
+            let is_missing = now.as_ref().is_some_and(|now| !now.contains(&lapse.rule));
+            is_missing || self.history.lapsed.contains(lapse)
         })
     }
 
-    fn lapsed_entry(&self, entry: &str) -> String {
-        format!("{LAPSED}{} {entry}", self.promotion)
+    const fn lapse(&self, rule: RuleId) -> Lapse {
+        Lapse { promotion: self.promotion, rule }
     }
 
     /// Whether the source had this rule at its promotion.
     fn had(&self, rule: &Rule) -> Option<bool> {
-        Some(self.at_promotion.as_ref()?.contains(&entry(&reading(rule))))
+        Some(self.at_promotion.as_ref()?.contains(&RuleId::reading(rule)))
     }
 
     /// Whether the source has been closed since its promotion, or has denied another reader. For a restored copy, it also
@@ -283,24 +304,23 @@ impl Copying {
     fn was_restricted(&self, source: &ClusterAcls) -> bool {
         (self.had(&Rule::all_for("User:*")) == Some(true) && source.refuses_readers(&self.source))
             || self.denies(source).iter().any(|it| self.is_new(it))
-            || (self.is_restored
-                && self.given.iter().any(|it| is_rule(it.trim_start_matches(KEPT))))
+            || (self.is_restored && self.given.has_rules())
     }
 
     /// Whether the copy loses this literal rule, which the source does not give it.
     fn is_revoked(&self, rule: &Rule, source: &ClusterAcls) -> bool {
-        let is_copied = self.has_copied(rule);
-        if self.is_kept(rule) {
+        let is_copied = self.history.has_copied(rule);
+        if self.history.is_kept(rule) {
             return false;
         }
         if !rule.allows() {
             return (self.scope != Scope::Narrowing || self.is_locked_out)
                 && self.is_lifted(rule, source);
         }
-        let was_given = || self.given.contains(&entry(&reading(rule)));
+        let was_given = || self.given.has_copied(&reading(rule));
         let was_reader = rule.is_about_reading() && self.had(rule).unwrap_or_else(was_given);
         let is_refused = || !source.granted(&self.source).includes(&reading(rule));
-        !self.is_own(rule)
+        !self.history.is_own(rule)
             && ((is_copied && self.scope != Scope::Changes)
                 || ((is_copied || was_reader) && is_refused()))
     }
@@ -308,32 +328,16 @@ impl Copying {
     /// Whether the source has had this DENY of the copy, and no longer has it.
     fn is_lifted(&self, deny: &Rule, source: &ClusterAcls) -> bool {
         if *deny == Rule::placeholder() {
-            return self.has_copied(deny) && !self.must_refuse(source);
+            return self.history.has_copied(deny) && !self.must_refuse(source);
         }
         let access = source.access(&self.source);
         // The digests of a promotion do not tell All from Read.
-        (self.has_copied(deny) && !access.includes(deny))
+        (self.history.has_copied(deny) && !access.includes(deny))
             || (self.had(deny) == Some(true) && !access.includes(&reading(deny)))
-    }
-
-    /// Whether the source has lost this rule with its metadata.
-    fn is_kept(&self, rule: &Rule) -> bool {
-        [entry(rule), entry(&reading(rule))]
-            .iter()
-            .any(|it| self.copied.contains(&[KEPT, it].concat()))
     }
 
     fn must_refuse(&self, source: &ClusterAcls) -> bool {
         !self.is_protected && source.refuses_readers(&self.source)
-    }
-
-    fn has_copied(&self, rule: &Rule) -> bool {
-        self.copied.contains(&entry(rule))
-    }
-
-    /// Whether it is the ALLOW that the mirror has given itself.
-    fn is_own(&self, rule: &Rule) -> bool {
-        rule.allows() && self.copied.contains(&own_entry(rule))
     }
 
     /// The literal ACLs, as in MirrorMaker 2, and each DENY of a prefix or of `*` that limits one of them.
@@ -342,13 +346,13 @@ impl Copying {
         let mut rules: BTreeSet<Rule> =
             source.literal(&self.source).filter_map(as_copied).collect();
         let in_target = target.access(&self.copy).0;
-        let of_others = in_target.iter().filter(|it| !self.has_copied(it) && !self.is_own(it));
+        let of_others = in_target.iter().filter(|it| !self.history.has_copied(it) && !self.history.is_own(it));
         let would_be_open = target.is_open == Some(true)
             && self.must_refuse(source)
             && !rules.iter().chain(of_others).any(Rule::allows);
         let (allows, denies): (Vec<_>, Vec<_>) =
             Access::of(&source.patterns, &self.source).0.into_iter().partition(Rule::allows);
-        let stays = |it: &Rule| !self.is_protected && self.has_copied(it);
+        let stays = |it: &Rule| !self.is_protected && self.history.has_copied(it);
         rules.extend(allows.into_iter().filter(|it| would_be_open || stays(it)));
         let all = AclOperation::All.number();
         let implied =

@@ -4,8 +4,16 @@ use super::*;
 
 const CLOSED: &str = "-flowstone-nobody:read";
 
-fn pay(scope: Scope, copied: BTreeSet<String>) -> Copying {
-    Copying { source: "pay".into(), copy: "pay".into(), scope, copied, ..Copying::default() }
+fn pay(scope: Scope, history: AclHistory) -> Copying {
+    Copying { source: "pay".into(), copy: "pay".into(), scope, history, ..Copying::default() }
+}
+
+/// The history of a mirror that has created these ACLs. The mirror is `User:mirror`.
+fn listed(text: &str) -> AclHistory {
+    let (own, copied): (Vec<_>, Vec<_>) =
+        rules(text).into_iter().partition(|it| it.principal == "User:mirror");
+    let [own, copied] = [own, copied].map(|all| all.iter().map(RuleId::of).collect());
+    AclHistory { copied, own, ..AclHistory::default() }
 }
 
 /// ACLs of the topic `pay`, such as `+anna:read -@guests:all*`. The last one is for a group, and for a prefix.
@@ -30,16 +38,14 @@ fn rules(text: &str) -> Vec<Rule> {
     Access::of(&acls(text), "pay").0.into_iter().collect()
 }
 
-/// The source is open. `copied` has the ACLs that the mirror has created in the target. The mirror is `User:mirror`.
+/// The source is open. `copied` has the ACLs that the mirror has created in the target.
 fn steps(
     source: &str,
     (target, is_open): (&str, Option<bool>),
     copied: &str,
     scope: Scope,
 ) -> AclSteps {
-    let listed = |it: &Rule| if it.principal == "User:mirror" { own_entry(it) } else { entry(it) };
-    let copied = rules(copied).iter().map(listed).collect();
-    let copying = pay(scope, copied);
+    let copying = pay(scope, listed(copied));
     let source = ClusterAcls::new(Some(acls(source)), Some(true));
     let steps = copying.steps(&source, &ClusterAcls::new(Some(acls(target)), is_open));
     assert!(
@@ -82,8 +88,7 @@ fn a_copy_without_its_source_only_loses_readers() {
         ("+*:read -bob:read*", "+*:read", "-bob:read", ""),
         ("+*:read", "+*:read -bob:read", "", ""),
     ] {
-        let copied = rules(target).iter().map(entry).collect();
-        let copying = pay(Scope::Narrowing, copied);
+        let copying = pay(Scope::Narrowing, listed(target));
         let it = copying.steps(&open_cluster(source), &open_cluster(target));
         assert_eq!((it.create, it.remove), (rules(create), rules(remove)), "{source} / {target}");
     }
@@ -109,7 +114,7 @@ fn a_topic_that_has_returned_gets_what_was_changed_since_the_promotion() {
     ] {
         let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
         let at_promotion = closed(promoted).digests("pay");
-        let copying = Copying { at_promotion, ..pay(Scope::Changes, BTreeSet::new()) };
+        let copying = Copying { at_promotion, ..pay(Scope::Changes, AclHistory::default()) };
         let it = copying.steps(&closed(source), &closed(target));
         assert_eq!((it.create, it.remove), (rules(create), rules(remove)), "{source} / {target}");
     }
@@ -123,9 +128,9 @@ fn an_acl_that_is_removed_and_added_again_flows_back() {
         ("+*:read -bob:read", "+*:read", "-bob:read"),
     ] {
         let at_promotion = closed(promoted).digests("pay");
-        let mut copying = Copying { at_promotion, ..pay(Scope::Changes, BTreeSet::new()) };
+        let mut copying = Copying { at_promotion, ..pay(Scope::Changes, AclHistory::default()) };
         for _ in 0..2 {
-            copying.copied = copying.steps(&closed(between), &closed(between)).copied;
+            copying.history = copying.steps(&closed(between), &closed(between)).history;
         }
         assert_eq!(copying.steps(&closed(promoted), &closed(between)).create, rules(lacking));
         let next_failover = Copying { promotion: 2, ..copying };
@@ -144,7 +149,7 @@ fn a_copy_gets_no_reader_whom_0_3_0_has_marked_as_revoked() {
         // An operator has added it to the copy.
         (of("+anna:read"), "+anna:read", "+anna:read", ""),
     ] {
-        let copying = Copying { revoked, ..pay(Scope::All, BTreeSet::new()) };
+        let copying = Copying { revoked, ..pay(Scope::All, AclHistory::default()) };
         let it = copying.steps(&closed(source), &closed(target));
         assert_eq!((it.create, it.remove), (rules(create), Vec::new()), "{source}");
     }
@@ -160,7 +165,7 @@ fn only_a_new_restriction_closes_an_open_topic_that_has_returned() {
         (None, "+*:read -bob:read", "+*:read -bob:read"),
     ] {
         let at_promotion = promoted.and_then(|it| open_cluster(it).digests("pay"));
-        let copying = Copying { at_promotion, ..pay(Scope::Changes, BTreeSet::new()) };
+        let copying = Copying { at_promotion, ..pay(Scope::Changes, AclHistory::default()) };
         let it = copying.steps(&open_cluster(source), &open_cluster(""));
         assert_eq!(it.create, rules(create), "{promoted:?} / {source}");
     }
@@ -193,7 +198,7 @@ fn a_restored_topic_without_acls_stays_open_unless_the_mirror_has_seen_some() {
         (Scope::Changes, "+anna:read", "+anna:read", "+anna:read"),
         (Scope::Narrowing, "+anna:read", CLOSED, ""),
     ] {
-        let given = rules(given).iter().map(entry).collect();
+        let given = listed(given);
         let copying =
             Copying { is_restored: true, given, ..first_site(scope, source.digests("pay")) };
         let it = copying.steps(&source, &open_cluster(""));
@@ -212,19 +217,19 @@ fn without_a_backup_each_reader_from_before_the_promotion_is_in_doubt() {
     }
 }
 
-fn first_site(scope: Scope, at_promotion: Option<BTreeSet<String>>) -> Copying {
-    Copying { is_first_site: true, at_promotion, ..pay(scope, BTreeSet::new()) }
+fn first_site(scope: Scope, at_promotion: Option<BTreeSet<RuleId>>) -> Copying {
+    Copying { is_first_site: true, at_promotion, ..pay(scope, AclHistory::default()) }
 }
 
 #[test]
 fn a_rebuilt_source_has_revoked_no_reader_of_the_lost_one() {
     let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
-    let from = |id: &str| Copying { source_id: id.into(), ..pay(Scope::All, BTreeSet::new()) };
-    let list = from("lost").steps(&closed("+anna:read"), &closed("")).copied;
+    let from = |id: &str| Copying { source_id: id.into(), ..pay(Scope::All, AclHistory::default()) };
+    let list = from("lost").steps(&closed("+anna:read"), &closed("")).history;
     let stored = CopiedAcls::from([("pay".to_owned(), list)]);
     for (id, remove) in [("rebuilt", ""), ("lost", "+anna:read")] {
         let copying = Copying { at_promotion: closed("").digests("pay"), ..from(id) };
-        let it = copying.with_list(&stored).steps(&closed(""), &closed("+anna:read"));
+        let it = copying.with_history(&stored).steps(&closed(""), &closed("+anna:read"));
         assert_eq!(it.remove, rules(remove), "{id}");
     }
 }
@@ -233,20 +238,20 @@ fn a_rebuilt_source_has_revoked_no_reader_of_the_lost_one() {
 fn a_source_that_has_lost_its_metadata_has_revoked_no_reader() {
     let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
     let round = |list, (directory, has_source): (&str, bool), source| {
-        let copying = Copying { source_id: "id".into(), ..pay(Scope::All, BTreeSet::new()) };
-        let mut copying = copying.with_list(&CopiedAcls::from([("pay".to_owned(), list)]));
+        let copying = Copying { source_id: "id".into(), ..pay(Scope::All, AclHistory::default()) };
+        let mut copying = copying.with_history(&CopiedAcls::from([("pay".to_owned(), list)]));
         copying.see_lineage(&Lineage([format!("directory {directory}")].into()), has_source);
         copying.steps(&closed(source), &closed("+anna:read"))
     };
-    let list = round(BTreeSet::new(), ("old", true), "+anna:read").copied;
+    let list = round(AclHistory::default(), ("old", true), "+anna:read").history;
     for (now, remove) in
         [(("new", false), ""), (("old", false), "+anna:read"), (("new", true), "+anna:read")]
     {
         assert_eq!(round(list.clone(), now, "").remove, rules(remove), "{now:?}");
     }
-    let after_loss = round(list, ("new", false), "").copied;
+    let after_loss = round(list, ("new", false), "").history;
     assert_eq!(round(after_loss.clone(), ("new", false), "").remove, []);
-    let restored = round(after_loss, ("new", false), "+anna:read").copied;
+    let restored = round(after_loss, ("new", false), "+anna:read").history;
     assert_eq!(round(restored, ("new", false), "").remove, rules("+anna:read"));
 }
 
@@ -257,19 +262,19 @@ fn a_promoted_topic_that_has_lost_its_metadata_has_removed_no_acl_of_the_first_s
     let at_promotion = closed(BOTH).digests("pay");
     let lineage = |directory| Lineage([format!("directory {directory}")].into());
     let mut copying =
-        Copying { at_promotion, lineage: lineage("old"), ..pay(Scope::Changes, BTreeSet::new()) };
+        Copying { at_promotion, lineage: lineage("old"), ..pay(Scope::Changes, AclHistory::default()) };
     for _ in 0..2 {
         copying.see_lineage(&lineage("new"), false);
         let it = copying.steps(&closed(""), &closed(BOTH));
         assert_eq!(it.remove, []);
-        copying.copied = it.copied;
+        copying.history = it.history;
     }
 }
 
 #[test]
 fn an_allow_that_both_clusters_have_follows_the_source() {
     let it = steps("+anna:read", ("+anna:read +ops:read", Some(false)), "", Scope::All);
-    assert_eq!(it.copied, rules("+anna:read").iter().map(entry).collect::<BTreeSet<_>>());
+    assert_eq!(it.history, listed("+anna:read"));
 }
 
 #[test]
@@ -321,11 +326,10 @@ fn the_mirror_keeps_its_access_to_an_open_copy_that_it_closes() {
 
 #[test]
 fn an_acl_is_listed_from_before_its_creation_until_after_its_removal() {
-    let list = |text| rules(text).iter().map(entry).collect::<BTreeSet<_>>();
     let it = steps("+bob:read", ("+anna:read", Some(false)), "+anna:read", Scope::All);
-    let lists = [list("+anna:read +bob:read"), list("+bob:read")];
-    assert_eq!(it.lists(&list("+anna:read")), lists.map(Some));
-    assert_eq!(it.lists(&list("+bob:read")), [None, None]);
+    let lists = [listed("+anna:read +bob:read"), listed("+bob:read")];
+    assert_eq!(it.histories(&listed("+anna:read")), lists.map(Some));
+    assert_eq!(it.histories(&listed("+bob:read")), [None, None]);
 }
 
 #[test]
