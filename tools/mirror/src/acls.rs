@@ -279,7 +279,7 @@ impl<N: Network + Clone> Flow<N> {
         };
         let proofs: Vec<bool> = topics.iter().map(has_proof).collect();
         let is_needed = topics.iter().zip(&proofs).any(|(it, has_proof)| !has_proof && removes(it));
-        let lineage = match self.share.get() {
+        let lineage = match self.share() {
             Some(_) => source.lineage().await,
             // A command must not wait for a lost quorum.
             None if is_needed => self.in_time(source.lineage()).await,

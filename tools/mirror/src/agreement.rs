@@ -19,7 +19,7 @@ impl<N: Network + Clone> Flow<N> {
         (source, target): &mut Clients<N>,
     ) -> Result<Vec<Surveyed>, Error> {
         let mut topics = self.survey(source, target).await?;
-        self.exclusions.borrow().refuse(&mut topics);
+        self.membership.borrow().exclusions().refuse(&mut topics);
         let mut changes = Vec::new();
         for topic in
             topics.iter_mut().filter(|it| it.step == Step::Copy && self.config.mode == Mode::Exact)
@@ -96,7 +96,8 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Ends the flow with this error.
     pub(crate) fn disagree(&self, why: String) -> Error {
-        self.stop();
-        self.disagreement.borrow_mut().insert(Error::Invalid(why)).clone()
+        let error = Error::Invalid(why);
+        self.stop_with(error.clone());
+        error
     }
 }

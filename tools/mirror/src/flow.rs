@@ -1,7 +1,6 @@
 //! One flow as a whole: its start, its tasks, its log lines, and its end.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -11,16 +10,17 @@ use bytes::Bytes;
 use flowstone_client::{Cluster, Error, Network};
 use flowstone_protect::Fingerprint;
 use flowstone_types::{Instant, Timestamp};
-use flowstone_wire::{ErrorCode, Uuid};
+use flowstone_wire::ErrorCode;
 
 use crate::config::{FlowConfig, Mode};
 use crate::copied_acls::CopiedAcls;
-use crate::exclusions::Exclusions;
-use crate::selection::LeftOut;
+use crate::findings::Findings;
+use crate::membership::Membership;
 use crate::sharing::Share;
 use crate::state::{Partition, State};
 use crate::survey::RING;
 use crate::tasks::{Signal, Tasks, race};
+use crate::warnings::RecentWarnings;
 
 /// The pause after a failure that may pass.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -28,10 +28,6 @@ pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(500);
 pub(crate) const STOPPED_FOR: Duration = Duration::from_secs(10);
 /// How long the last writes and their commit may take at the end.
 const ENDS_WITHIN: Duration = Duration::from_secs(5);
-/// The same warning is logged once in this time.
-const REPEATED_AFTER: Duration = Duration::from_mins(1);
-/// Different warnings in that time. Further warnings are left out.
-const WARNINGS_MAX: usize = 100;
 
 /// A client of the source, and one of the target.
 pub type Clients<N> = (Cluster<N>, Cluster<N>);
@@ -92,29 +88,23 @@ pub struct Flow<N> {
     pub(crate) target: N,
     pub(crate) host: Rc<dyn Host>,
     pub(crate) state: RefCell<State>,
-    /// The entries of the field rules' `topics` that have never matched a selected topic.
-    pub(crate) unused_entries: RefCell<Vec<String>>,
-    /// What the last survey has left out.
-    pub(crate) left_out: RefCell<Vec<LeftOut>>,
-    /// The selected topics of the target that the last survey has not found following. A return may change that.
-    pub(crate) awaited: RefCell<Vec<String>>,
-    /// `mode = copy`: the id of the target's `_schemas`, and whether its records are copies of this flow.
-    pub(crate) judged_schemas: Cell<Option<(Uuid, bool)>>,
-    /// The exclusions that were in force when this process last joined the group.
-    pub(crate) exclusions: RefCell<Exclusions>,
-    /// The copied ACLs that the target has refused to store.
+    pub(crate) membership: RefCell<Membership>,
+    pub(crate) findings: RefCell<Findings>,
+    /// The histories of ACLs that the target has refused to store.
     pub(crate) unstored_acls: RefCell<CopiedAcls>,
-    /// Why the flow has stopped itself.
-    pub(crate) disagreement: RefCell<Option<Error>>,
-    /// Until then, the coordinator lets no process with another file into the group.
-    pub(crate) member_until: Cell<Instant>,
-    /// The partitions that this process copies. `None` until it has joined the group.
-    pub(crate) share: Cell<Option<Share>>,
-    /// The most processes that have shared the flow since this process last fenced those that are gone.
-    pub(crate) processes_before: Cell<u16>,
-    pub(crate) is_stopping: Cell<bool>,
     pub(crate) changed: Signal,
-    warned: RefCell<BTreeMap<String, Instant>>,
+    phase: RefCell<Phase>,
+    warnings: RefCell<RecentWarnings>,
+}
+
+/// Whether a flow goes on.
+#[derive(Default)]
+enum Phase {
+    #[default]
+    Running,
+    Stopping,
+    /// The flow has stopped itself.
+    Failing(Error),
 }
 
 impl<N: Network + Clone> Flow<N> {
@@ -126,21 +116,14 @@ impl<N: Network + Clone> Flow<N> {
             skipped: Vec::new(),
             source,
             target,
-            unused_entries: RefCell::new(host.unused_rules(&[])),
+            findings: RefCell::new(Findings::new(host.unused_rules(&[]))),
             host,
             state: RefCell::default(),
-            left_out: RefCell::default(),
-            awaited: RefCell::default(),
-            judged_schemas: Cell::new(None),
-            exclusions: RefCell::default(),
+            membership: RefCell::default(),
             unstored_acls: RefCell::default(),
-            disagreement: RefCell::default(),
-            member_until: Cell::new(Instant(0)),
-            share: Cell::new(None),
-            processes_before: Cell::new(0),
-            is_stopping: Cell::new(false),
             changed: Signal::default(),
-            warned: RefCell::default(),
+            phase: RefCell::default(),
+            warnings: RefCell::default(),
         }
     }
 
@@ -148,27 +131,42 @@ impl<N: Network + Clone> Flow<N> {
     /// the configuration that is found at the start, or a copy that has another field rule.
     pub async fn run(&self) -> Result<(), Error> {
         let stopped = async {
-            self.until(|_| self.is_stopping.get()).await;
+            self.until(|_| self.is_stopping()).await;
             Ok(String::new())
         };
         let source_id = race(self.check_clusters(), stopped).await?;
         let member = RefCell::default();
         let copying = async {
-            while !self.is_stopping.get() {
-                self.until(|_| self.share.get().is_some() || self.is_stopping.get()).await;
-                race(self.until_over(self.share.get()), Box::pin(self.work())).await;
+            while !self.is_stopping() {
+                self.until(|_| self.share().is_some() || self.is_stopping()).await;
+                race(self.until_over(self.share()), Box::pin(self.work())).await;
                 self.state.take();
             }
         };
         race(copying, Box::pin(self.follow_group(&member, &source_id))).await;
         race(self.leave(member.take()), self.sleep(ENDS_WITHIN)).await;
-        self.disagreement.take().map_or(Ok(()), Err)
+        match &*self.phase.borrow() {
+            Phase::Running | Phase::Stopping => Ok(()),
+            Phase::Failing(error) => Err(error.clone()),
+        }
     }
 
     /// Lets [`Flow::run`] commit what it has sent, and return.
     pub fn stop(&self) {
-        self.is_stopping.set(true);
+        if !self.is_stopping() {
+            self.phase.replace(Phase::Stopping);
+        }
         self.changed.notify();
+    }
+
+    /// The same, but [`Flow::run`] returns this error.
+    pub(crate) fn stop_with(&self, error: Error) {
+        self.phase.replace(Phase::Failing(error));
+        self.changed.notify();
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        !matches!(*self.phase.borrow(), Phase::Running)
     }
 
     /// Returns the source's cluster id.
@@ -185,8 +183,7 @@ impl<N: Network + Clone> Flow<N> {
             match self.survey(&mut source, &mut target).await {
                 Ok(topics) => {
                     self.unused_rules().into_iter().for_each(|why| self.warn(why));
-                    self.left_out
-                        .borrow()
+                    self.findings.borrow().left_out()
                         .iter()
                         .for_each(|it| self.log(format_args!("warning: {it}")));
                     if let Some(ring) =
@@ -210,9 +207,9 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Returns when this process has another share, or has committed its last writes.
     async fn until_over(&self, share: Option<Share>) {
-        self.until(|_| self.share.get() != share || self.is_stopping.get()).await;
+        self.until(|_| self.share() != share || self.is_stopping()).await;
         let is_done = |state: &State| {
-            self.share.get() != share || (state.writes == 0 && !state.transaction.has_work)
+            self.share() != share || (state.writes == 0 && !state.transaction.has_work)
         };
         race(self.until(is_done), self.sleep(ENDS_WITHIN)).await;
     }
@@ -292,12 +289,7 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Whether a line about this subject is due.
     fn is_news(&self, subject: String) -> bool {
-        let mut warned = self.warned.borrow_mut();
-        let now = self.now();
-        warned.retain(|_, at| now.since(*at) < REPEATED_AFTER);
-        let is_news = warned.len() < WARNINGS_MAX && !warned.contains_key(&subject);
-        warned.extend(is_news.then_some((subject, now)));
-        is_news
+        self.warnings.borrow_mut().is_due(subject, self.now())
     }
 
     /// Pauses a partition after an error. An error that does not pass by itself stops the partition.

@@ -63,7 +63,7 @@ pub fn metrics<N: Network + Clone>(flows: &[Flow<N>]) -> String {
             quoted(&flow.config.source.alias),
             quoted(&flow.config.target.alias)
         );
-        let active = u8::from(flow.share.get().is_some()).into();
+        let active = u8::from(flow.share().is_some()).into();
         let groups = state.groups_synced.map(|at| seconds(now - at.0));
         add(0, &labels, &[Some(active), Some(state.refused_topics.len() as f64), groups]);
         for ((topic, index), partition) in &state.partitions {

@@ -17,6 +17,8 @@
 //! | `gaps.rs`, `keys.rs`, `unstable.rs` | look for lost tombstones and markers where the source has removed offsets |
 //! | `lag.rs` | measures the lag, also while the target cannot be reached |
 //!
+//! That state begins anew with each share. `membership.rs`, `findings.rs` and `warnings.rs` hold what outlasts a share.
+//!
 //! The source's log is the only buffer: after any failure, a partition is read again from the position that the target has.
 //!
 //! `promotion.rs` makes a mirror topic writable. `failback.rs` performs a *return*: the original
@@ -35,6 +37,7 @@ mod deletion;
 mod exclusions;
 mod failback;
 mod filling;
+mod findings;
 mod flow;
 mod fork;
 mod gaps;
@@ -44,6 +47,7 @@ mod keys;
 mod lag;
 mod lane;
 mod mark;
+mod membership;
 mod names;
 pub mod operations;
 mod plan;
@@ -68,6 +72,7 @@ mod transaction;
 mod translation;
 mod unstable;
 pub mod verify;
+mod warnings;
 
 pub use config::{ClusterConfig, Config, FlowConfig, Mode};
 pub use failback::{Forks, ReturnPlan};

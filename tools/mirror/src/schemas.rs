@@ -148,20 +148,21 @@ impl<N: Network + Clone> Flow<N> {
         target: &mut Cluster<N>,
         topic: &Topic,
     ) -> Result<InTarget, Error> {
-        if self.judged_schemas.get().is_none_or(|(id, _)| id != topic.id) {
-            match Reader::new(target, SCHEMAS, 0).seek_committed(0).next().await {
-                Ok(None) => return Ok(InTarget::Free),
-                Err(error) if error.may_pass() => return Err(error),
-                Ok(Some(_)) | Err(_) => {}
-            }
-            let progress = self.stored_progress(target).await?.remove(&(SCHEMAS.to_owned(), 0));
-            let is_copy = progress.flatten().is_some_and(|it| {
-                it.topic_ids.is_none_or(|(_, target_id)| target_id == topic.id.to_string())
-            });
-            self.judged_schemas.set(Some((topic.id, is_copy)));
+        let by_writer = |is_copy| if is_copy { InTarget::Free } else { InTarget::Other };
+        if let Some(is_copy) = self.findings.borrow().has_written_schemas(topic.id) {
+            return Ok(by_writer(is_copy));
         }
-        let is_copy = self.judged_schemas.get().is_some_and(|(_, is_copy)| is_copy);
-        Ok(if is_copy { InTarget::Free } else { InTarget::Other })
+        match Reader::new(target, SCHEMAS, 0).seek_committed(0).next().await {
+            Ok(None) => return Ok(InTarget::Free),
+            Err(error) if error.may_pass() => return Err(error),
+            Ok(Some(_)) | Err(_) => {}
+        }
+        let progress = self.stored_progress(target).await?.remove(&(SCHEMAS.to_owned(), 0));
+        let is_copy = progress.flatten().is_some_and(|it| {
+            it.topic_ids.is_none_or(|(_, target_id)| target_id == topic.id.to_string())
+        });
+        self.findings.borrow_mut().see_schemas(topic.id, is_copy);
+        Ok(by_writer(is_copy))
     }
 }
 

@@ -47,7 +47,7 @@ impl<N: Network + Clone> Flow<N> {
     /// What the last survey has left out. The source's metadata omits the topics that the mirror may not describe, so
     /// the source is asked for each missing name.
     pub async fn left_out(&self, source: &mut Cluster<N>) -> Result<Vec<LeftOut>, Error> {
-        let mut all = self.left_out.borrow().clone();
+        let mut all = self.findings.borrow().left_out().to_vec();
         let alias = &self.config.source.alias;
         for it in all.iter_mut().filter(|it| is_name(&it.name)) {
             if source.topics().contains_key(&it.name) || self.name_in_target(&it.name).is_none() {
@@ -86,11 +86,10 @@ impl<N: Network + Clone> Flow<N> {
         let unmatched = filter.exclude.unmatched(source).into_iter();
         all.extend(unmatched.map(|entry| config.without_match(entry, "topics.exclude")));
         all.extend(of_schemas);
-        let before = self.left_out.take();
-        for new in all.iter().filter(|it| self.share.get().is_some() && !before.contains(it)) {
-            self.warn(new);
+        let new = self.findings.borrow_mut().see_left_out(all);
+        if self.share().is_some() {
+            new.iter().for_each(|it| self.warn(it));
         }
-        self.left_out.replace(all);
     }
 }
 

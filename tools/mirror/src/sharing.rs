@@ -1,7 +1,6 @@
 //! Divides the partitions of a flow among its processes, in a group on the target.
 //!
-//! All members have the same source, topics, field rules and token key. A process writes only during its session: after
-//! that, processes with another file may have taken over.
+//! All members have the same source, topics, field rules and token key.
 //!
 //! Two processes that copy one partition are safe: a mirror topic skips duplicates, and in `mode = copy` a process aborts
 //! when it finds the progress of another (`transaction.rs`).
@@ -22,12 +21,12 @@ use flowstone_wire::messages::{
 use flowstone_wire::{ErrorCode, StrBytes, string};
 
 use crate::flow::{Flow, RETRY_AFTER};
+use crate::membership::SESSION;
 use crate::names::Filter;
 
 /// It differs from Connect's type, so the coordinator refuses this process while MirrorMaker 2 runs.
 pub(crate) const PROTOCOL_TYPE: &str = "flowstone-mirror";
-/// The other processes take over after this time.
-const SESSION_MS: i32 = 10_000;
+const SESSION_MS: i32 = SESSION.as_millis() as i32;
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 /// A process joins again if its report has changed, but at most once in this time. It keeps its share, and copies meanwhile.
 const REPORT_EVERY: Duration = Duration::from_secs(3);
@@ -65,18 +64,22 @@ pub(crate) struct Member {
 }
 
 impl<N: Network + Clone> Flow<N> {
+    /// See [`crate::membership::Membership::share`].
+    pub(crate) fn share(&self) -> Option<Share> {
+        self.membership.borrow().share()
+    }
+
     /// A command that does not join the group has all partitions.
     pub(crate) fn own_share(&self) -> Share {
-        self.share.get().unwrap_or(Share { rank: 0, count: 1 })
+        self.share().unwrap_or(Share { rank: 0, count: 1 })
     }
 
     pub(crate) fn is_member(&self) -> bool {
-        self.now() < self.member_until.get()
+        self.membership.borrow().has_session(self.now())
     }
 
-    /// The coordinator has accepted a request that was sent at this time.
     fn renew_session(&self, sent: Instant) {
-        self.member_until.set(sent.after(Duration::from_millis(SESSION_MS as u64)));
+        self.membership.borrow_mut().renew_session(sent);
         self.changed.notify();
     }
 
@@ -90,7 +93,8 @@ impl<N: Network + Clone> Flow<N> {
             if error.is(ErrorCode::UnknownMemberId) {
                 member.take();
             } else if error.is(ErrorCode::InconsistentGroupProtocol) {
-                self.change(|_| self.share.set(None));
+                self.membership.borrow_mut().lose_share();
+                self.changed.notify();
                 let group = &self.config.group;
                 self.warn(format_args!(
                     "waiting for MirrorMaker 2 to stop, or a mirror with another source cluster, mode or key file, or other topics or field rules: it has members in the group {group}. Until then, this file is not in force. A second file needs its own group.id and offset.storage.topic"
@@ -169,16 +173,16 @@ impl<N: Network + Clone> Flow<N> {
         let share = Share::of_assignment(&synced.assignment)
             .ok_or_else(|| Error::Invalid(format!("{}: the assignment is not valid", what())))?;
         let exclusions = Box::pin(self.store_exclusions(target)).await?;
-        if self.exclusions.replace(exclusions.clone()) != exclusions && self.share.get().is_some() {
-            // Another file has run while this process was cut off. The lanes end before the session lets them write again.
-            self.change(|_| self.share.set(None));
+        let has_lost_share = self.membership.borrow_mut().see_exclusions(exclusions);
+        if has_lost_share {
+            // The lanes end before the session lets them write again.
+            self.changed.notify();
             self.sleep(RETRY_AFTER).await;
         }
-        if self.share.replace(Some(share)) != Some(share) {
+        if self.membership.borrow_mut().take_share(share) {
             let Share { rank, count } = share;
             self.log(format_args!("this process copies share {} of {count}", rank + 1));
         }
-        self.processes_before.update(|before| before.max(share.count));
         self.renew_session(sent);
         let next_report = self.now().after(REPORT_EVERY);
         while self.now() < next_report || self.report(source_id) == report {

@@ -295,7 +295,8 @@ impl<N: Network + Clone> Flow<N> {
         let selected = source.topics().values().filter(|topic| !topic.partitions.is_empty());
         let selected: Vec<_> =
             selected.filter_map(|it| Some((it.clone(), name_in_target(&it.name)?))).collect();
-        self.note_used_rules(selected.iter().map(|(topic, _)| &*topic.name));
+        let names: Vec<&str> = selected.iter().map(|(topic, _)| &*topic.name).collect();
+        self.findings.borrow_mut().see_unused_rules(&self.host.unused_rules(&names));
         let names = selected.iter().map(|(topic, _)| &topic.name);
         let source_configs = configs_of(source, names.cloned().collect(), None).await?;
         let names = selected.iter().map(|(_, (name, _))| name);
@@ -360,21 +361,15 @@ impl<N: Network + Clone> Flow<N> {
             all.push(surveyed);
         }
         place_new_topics(&mut all, &config.source.alias);
-        self.awaited.replace(awaited);
+        self.findings.borrow_mut().awaited = awaited;
         self.note_left_out([source.topics(), target.topics()], &all, schemas.remark);
         Ok(all)
     }
 
     /// A message for each entry of a field rule's `topics` that no survey has found among the selected topics.
     pub fn unused_rules(&self) -> Vec<String> {
-        let entries = self.unused_entries.borrow();
-        entries.iter().map(|entry| format!("{entry} matches no selected topic")).collect()
-    }
-
-    /// An entry that has matched once is not misspelt, so the deletion of its topic stops no other topic.
-    fn note_used_rules<'a>(&self, selected: impl Iterator<Item = &'a str>) {
-        let unused = self.host.unused_rules(&selected.collect::<Vec<_>>());
-        self.unused_entries.borrow_mut().retain(|entry| unused.contains(entry));
+        let findings = self.findings.borrow();
+        findings.unused_rules().iter().map(|entry| format!("{entry} matches no selected topic")).collect()
     }
 
     /// An unused entry may be the misspelt name of any topic without a rule, so no such topic is copied.

@@ -88,7 +88,7 @@ impl<N: Network + Clone> Flow<N> {
 
     /// Whether a topic of the target has become a mirror topic since the last survey.
     async fn has_return(&self, target: &mut Cluster<N>) -> bool {
-        let awaited = self.awaited.borrow().clone();
+        let awaited = self.findings.borrow().awaited.clone();
         let all = configs_of(target, awaited, Some(Mark::KEYS)).await.unwrap_or_default();
         all.values().flatten().any(|it| Mark::follows(&it.own))
     }

@@ -122,13 +122,14 @@ impl<N: Network + Clone> Flow<N> {
         .await?;
         let (coordinator, producer) = self.fence(target, self.transactional_id()).await?;
         // The transaction of a process that is gone would hold up `read_committed` consumers until its timeout.
-        for rank in count..self.processes_before.get() {
+        let vacant = self.membership.borrow().vacant_ranks(count);
+        for rank in vacant {
             match self.fence(target, self.transactional_id_of(rank)).await {
                 Err(error) if !error.may_pass() => self.warn(error),
                 fenced => drop(fenced?),
             }
         }
-        self.processes_before.set(count);
+        self.membership.borrow_mut().forget_vacant_ranks(count);
         let changes = reader.read_to_end(target, config).await?;
         self.change(|state| {
             for partition in state.partitions.values() {
@@ -184,11 +185,11 @@ impl<N: Network + Clone> Session<'_, N> {
             self.check_not_aborted()?;
             let wanted = flow.change(|state| std::mem::take(&mut state.transaction.wanted));
             self.add(wanted).await?;
-            if flow.now() >= end || flow.is_stopping.get() {
+            if flow.now() >= end || flow.is_stopping() {
                 return Ok(());
             }
             race(
-                flow.until(|state| is_asked(state) || flow.is_stopping.get()),
+                flow.until(|state| is_asked(state) || flow.is_stopping()),
                 flow.sleep(end.since(flow.now())),
             )
             .await;

@@ -113,7 +113,7 @@ impl<N: Network + Clone> Flow<N> {
             let window = (WINDOWS_BYTES / lanes).min(outlet.window.get());
             let window = window.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
             let has_room = || unanswered.get() < window && !writes.is_full();
-            self.until(|_| has_room() && !self.is_stopping.get()).await;
+            self.until(|_| has_room() && !self.is_stopping()).await;
             if let Some(error) = outlet.failure.take() {
                 return Err(error);
             }

@@ -54,9 +54,9 @@ impl<N: Network + Clone> Flow<N> {
     /// Moves the partitions past what was read, and returns the requests that must be sent for that, in their order.
     pub(super) async fn admit(&self, mut reads: Vec<Read>) -> Vec<Write> {
         loop {
-            self.until(|_| self.is_member() || self.is_stopping.get()).await;
+            self.until(|_| self.is_member() || self.is_stopping()).await;
             reads.retain(|read| {
-                read.partition.borrow().generation == read.generation && !self.is_stopping.get()
+                read.partition.borrow().generation == read.generation && !self.is_stopping()
             });
             if reads.is_empty()
                 || self.config.mode == Mode::Exact
