@@ -42,6 +42,7 @@ plant->cloud.enabled = true
 plant->cloud.topics = _schemas, {", ".join(TOPICS)}
 plant->cloud.mode = exact
 replication.policy.class = org.apache.kafka.connect.mirror.IdentityReplicationPolicy
+sync.topic.acls.enabled = false
 """
 MIRROR_FILE = "/etc/flowstone/mirror.properties"
 NEW_INFO = "dpkg -x flowstone.deb new; sudo new/usr/bin/flowstone info -c /etc/flowstone/server.properties"

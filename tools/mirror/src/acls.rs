@@ -50,6 +50,7 @@ impl Surveyed {
             copy: self.name.clone(),
             scope,
             is_protected: self.rule.is_some(),
+            is_writable: self.mode == Mode::Copy,
             is_first_site: self.is_failed_over(),
             is_restored,
             at_promotion: self.source_mark.promoted_acls.clone().filter(|_| self.is_back),
@@ -151,8 +152,7 @@ impl<N: Network + Clone> Flow<N> {
         let mut all = self.acl_steps(clients, topics).await?;
         let target = &mut clients.1;
         all.retain(|(topic, it)| {
-            !(it.create.is_empty() && it.remove.is_empty())
-                || (is_exact && topic.history != it.history)
+            !(it.create.is_empty() && it.remove.is_empty()) || topic.history != it.history
         });
         if is_exact && only_following && !all.is_empty() {
             let names = following(target, all.iter().map(|it| &it.0.copy)).await?;
@@ -163,7 +163,7 @@ impl<N: Network + Clone> Flow<N> {
             if steps.closes && may_write(target, &topic.copy).await? {
                 steps.keep_access(&self.target.likely_principals().await?);
             }
-            let [first, last] = steps.histories(&topic.history).map(|it| it.filter(|_| is_exact));
+            let [first, last] = steps.histories(&topic.history);
             before.extend(first.map(|it| (topic.copy.clone(), it)));
             after.extend(last.map(|it| (topic.copy.clone(), it)));
         }
@@ -203,10 +203,7 @@ impl<N: Network + Clone> Flow<N> {
         if !ours.has_authorizer {
             return Ok(Vec::new());
         }
-        let mut stored = CopiedAcls::new();
-        if self.config.mode == Mode::Exact {
-            stored = Box::pin(self.copied_acls(target)).await?;
-        }
+        let stored = Box::pin(self.copied_acls(target)).await?;
         if topics.iter().any(Copying::needs_given) {
             Box::pin(self.check_first_site(source, target, &mut topics)).await?;
         }
@@ -216,10 +213,13 @@ impl<N: Network + Clone> Flow<N> {
             return Ok(Vec::new());
         }
         let theirs = read_acls(target).await?;
-        if self.config.mode == Mode::Exact {
-            let removes = |it: &Copying| !it.steps(&ours, &theirs).remove.is_empty();
-            Box::pin(self.check_lineage(source, &mut topics, removes)).await?;
+        if self.config.mode == Mode::Copy {
+            // Another process may have listed and created an ACL meanwhile. It must not count as an operator's.
+            let stored = Box::pin(self.copied_acls(target)).await?;
+            topics = topics.into_iter().map(|it| it.with_history(&stored)).collect();
         }
+        let removes = |it: &Copying| !it.steps(&ours, &theirs).remove.is_empty();
+        Box::pin(self.check_lineage(source, &mut topics, removes)).await?;
         let steps: Vec<_> = topics.iter().map(|it| it.steps(&ours, &theirs)).collect();
         for (topic, steps) in topics.iter().zip(&steps) {
             if steps.begins_to_keep(stored.get(&topic.copy)) {

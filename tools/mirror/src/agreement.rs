@@ -16,10 +16,12 @@ impl<N: Network + Clone> Flow<N> {
     /// A survey after which this process may write. Mirror topics get the fingerprints of its rules.
     pub(crate) async fn survey_for_writes(
         &self,
-        (source, target): &mut Clients<N>,
+        clients: &mut Clients<N>,
     ) -> Result<Vec<Surveyed>, Error> {
-        let mut topics = self.survey(source, target).await?;
+        let mut topics = self.survey(&mut clients.0, &mut clients.1).await?;
         self.membership.borrow().exclusions().refuse(&mut topics);
+        Box::pin(self.guard(clients, &mut topics)).await;
+        let target = &mut clients.1;
         let mut changes = Vec::new();
         for topic in
             topics.iter_mut().filter(|it| it.step == Step::Copy && self.config.mode == Mode::Exact)

@@ -1,4 +1,4 @@
-//! Which ACLs of a mirror topic the mirror has copied. It removes these when the source revokes them, and leaves the others.
+//! Which ACLs of a copy the mirror has copied. It removes these when the source revokes them, and leaves the others.
 //!
 //! The target keeps the list in a compacted topic, so a revocation also arrives if no mirror was running.
 

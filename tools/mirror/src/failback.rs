@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_client::{Cluster, Error, Network, Topic};
+use flowstone_protect::Fingerprint;
 use flowstone_wire::ErrorCode;
 
 use crate::compare::Pair;
@@ -95,6 +96,16 @@ impl Surveyed {
         let name = &self.name;
         (first <= last && self.is_against_rule()).then(|| format!(
             "{name}-{index} gets offsets {first} to {last} from a copy with a field rule, so fields may be masked, encrypted or missing"
+        ))
+    }
+
+    /// Says that the keys of a compacted topic come back as the tokens of a field rule.
+    pub fn name_token_keys(&self) -> Option<String> {
+        let has_tokens = Fingerprint::may_have_token_keys(&self.source_mark.rule);
+        let promoted = &self.source.name;
+        let name = &self.name;
+        (has_tokens && self.is_against_rule() && is_compacted(&self.source_configs)).then(|| format!(
+            "{name} is compacted, and a field rule may have given {promoted} tokens as keys. A record that comes back with a token as its key neither replaces nor deletes the record with the real key. Write such records again with their real keys after the failback"
         ))
     }
 

@@ -2,6 +2,7 @@
 
 use flowstone_wire::Uuid;
 
+use crate::schemas::OtherRegistry;
 use crate::selection::LeftOut;
 
 #[derive(Default, Debug)]
@@ -10,6 +11,9 @@ pub(crate) struct Findings {
     left_out: Vec<LeftOut>,
     /// The selected topics of the target that the last survey has not found following. A return may change that.
     pub awaited: Vec<String>,
+    /// The names of the last survey's topics in the source.
+    pub selected: Vec<String>,
+    pub other_registry: Option<OtherRegistry>,
     schemas: Option<SchemasWriter>,
 }
 

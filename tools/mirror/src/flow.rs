@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flowstone_client::{Cluster, Error, Network};
-use flowstone_protect::Fingerprint;
+use flowstone_protect::{Coverage, Fingerprint};
 use flowstone_types::{Instant, Timestamp};
 use flowstone_wire::ErrorCode;
 
 use crate::config::{FlowConfig, Mode};
 use crate::copied_acls::CopiedAcls;
 use crate::findings::Findings;
+use crate::guard::Verdicts;
 use crate::membership::Membership;
 use crate::sharing::Share;
 use crate::state::{Partition, State};
@@ -65,6 +66,22 @@ pub trait Host {
         None
     }
 
+    /// Whether a misspelt path of the topic's field rule could let a field leave in clear.
+    fn may_expose(&self, _topic: &str) -> bool {
+        false
+    }
+
+    /// Looks for the paths of the topic's field rule in a batch. Returns false while the rule waits for a schema.
+    fn search(&self, _topic: &str, _batch: &Bytes, _found: &mut Coverage) -> Result<bool, String> {
+        Ok(true)
+    }
+
+    /// A sentence for each such path that neither the searched batches nor the latest schemas of these topics have. The
+    /// topics have one rule.
+    fn exposing_paths(&self, _topics: &[String], _found: Coverage) -> Vec<String> {
+        Vec::new()
+    }
+
     /// What the rules let leave of a topic.
     fn fingerprint(&self, _topic: &str) -> Fingerprint {
         Fingerprint::default()
@@ -82,6 +99,8 @@ pub struct Flow<N> {
     pub config: FlowConfig,
     /// Whether a partition continues when the source has deleted records that are not copied.
     pub accepts_gaps: bool,
+    /// Whether [`Flow::run`] fails if the first start is refused. Otherwise the flow copies nothing until the cause is gone.
+    pub ends_if_refused: bool,
     /// `mode = copy`: the offsets whose records are not copied, by topic and partition of the source.
     pub skipped: Vec<(String, i32, RangeInclusive<i64>)>,
     pub(crate) source: N,
@@ -90,6 +109,7 @@ pub struct Flow<N> {
     pub(crate) state: RefCell<State>,
     pub(crate) membership: RefCell<Membership>,
     pub(crate) findings: RefCell<Findings>,
+    pub(crate) verdicts: RefCell<Verdicts>,
     /// The histories of ACLs that the target has refused to store.
     pub(crate) unstored_acls: RefCell<CopiedAcls>,
     pub(crate) changed: Signal,
@@ -113,6 +133,7 @@ impl<N: Network + Clone> Flow<N> {
         Self {
             config,
             accepts_gaps: false,
+            ends_if_refused: false,
             skipped: Vec::new(),
             source,
             target,
@@ -120,6 +141,7 @@ impl<N: Network + Clone> Flow<N> {
             host,
             state: RefCell::default(),
             membership: RefCell::default(),
+            verdicts: RefCell::default(),
             unstored_acls: RefCell::default(),
             changed: Signal::default(),
             phase: RefCell::default(),
@@ -181,9 +203,11 @@ impl<N: Network + Clone> Flow<N> {
                 continue;
             }
             match self.survey(&mut source, &mut target).await {
-                Ok(topics) => {
+                Ok(mut topics) => {
                     self.unused_rules().into_iter().for_each(|why| self.warn(why));
-                    self.findings.borrow().left_out()
+                    self.findings
+                        .borrow()
+                        .left_out()
                         .iter()
                         .for_each(|it| self.log(format_args!("warning: {it}")));
                     if let Some(ring) =
@@ -196,7 +220,12 @@ impl<N: Network + Clone> Flow<N> {
                         self.warn(format_args!("this flow waits: {why}"));
                         self.sleep(STOPPED_FOR).await;
                     }
-                    return Ok(source.id.unwrap_or_default());
+                    let source_id = source.id.clone().unwrap_or_default();
+                    let refusal = Box::pin(self.guard(&mut (source, target), &mut topics)).await;
+                    return match refusal.filter(|_| self.ends_if_refused) {
+                        Some(why) => Err(Error::Invalid(why)),
+                        None => Ok(source_id),
+                    };
                 }
                 Err(error) if error.may_pass() => self.warn(error),
                 Err(error) => return Err(error),

@@ -8,6 +8,7 @@
 //! | `sharing.rs` | divides the partitions among several processes; the other tasks begin again after a change |
 //! | `reports.rs` | tells the commands which partitions are stopped, and other mirrors which topics are copied |
 //! | `agreement.rs` | compares the field rules of this process with those that the copies were written with |
+//! | `guard/` | refuses a new topic or field rule that would expose records, or give them wrong schemas |
 //! | `exclusions.rs` | keeps the `topics.exclude` of earlier processes in force |
 //! | `topics.rs` | finds the source's topics, prepares the target's, and gives each partition to a lane |
 //! | `schemas.rs` | decides whether `_schemas` is copied, and under which name |
@@ -42,6 +43,7 @@ mod flow;
 mod fork;
 mod gaps;
 mod groups;
+mod guard;
 mod heartbeats;
 mod keys;
 mod lag;
@@ -64,6 +66,7 @@ mod schemas;
 mod selection;
 mod sharing;
 mod state;
+mod subjects;
 mod survey;
 mod tasks;
 mod topic_configs;
@@ -77,6 +80,7 @@ mod warnings;
 pub use config::{ClusterConfig, Config, FlowConfig, Mode};
 pub use failback::{Forks, ReturnPlan};
 pub use flow::{Clients, Flow, Host};
+pub use guard::Danger;
 pub use lag::metrics;
 pub use lane::batches::{Chunk, Fetched};
 pub use mark::{FROM_BACKUP, WITH_ACLS, has_passed_field_rule, restore_before_return};
@@ -86,6 +90,7 @@ pub use records::Progress;
 pub use samples::sample;
 pub use selection::LeftOut;
 pub use state::Position;
+pub use subjects::Subjects;
 pub use survey::{Step, Surveyed};
 pub use tasks::{join_all, race};
 pub use translation::Run;

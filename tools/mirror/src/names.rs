@@ -102,7 +102,7 @@ impl Policy {
         ["mm2-exclusions", "internal"].join(&self.internal_separator)
     }
 
-    /// The topic that lists the copied ACLs and group offsets of all mirror topics in a cluster.
+    /// The topic that lists the copied ACLs and group offsets of all copies in a cluster.
     pub fn copied_acls(&self) -> String {
         ["mm2-acls", "internal"].join(&self.internal_separator)
     }

@@ -44,10 +44,23 @@ impl Surveyed {
 impl<N: Network + Clone> Flow<N> {
     /// All committed progress of the flow. `mode = exact` has none.
     pub(crate) async fn stored_progress(&self, target: &mut Cluster<N>) -> Result<Changes, Error> {
+        self.read_progress(target, IsolationLevel::ReadCommitted).await
+    }
+
+    /// The same with the progress of open and aborted transactions. It does not wait for a process that has crashed.
+    pub(crate) async fn progress_so_far(&self, target: &mut Cluster<N>) -> Result<Changes, Error> {
+        self.read_progress(target, IsolationLevel::ReadUncommitted).await
+    }
+
+    async fn read_progress(
+        &self,
+        target: &mut Cluster<N>,
+        isolation: IsolationLevel,
+    ) -> Result<Changes, Error> {
         if self.config.mode == Mode::Exact {
             return Ok(Changes::new());
         }
-        match ProgressReader::default().read_to_end(target, &self.config).await {
+        match ProgressReader::default().read_rest(target, &self.config, isolation).await {
             Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => Ok(Changes::new()),
             read => read,
         }
@@ -61,13 +74,22 @@ impl ProgressReader {
         target: &mut Cluster<impl Network>,
         config: &FlowConfig,
     ) -> Result<Changes, Error> {
+        self.read_rest(target, config, IsolationLevel::ReadCommitted).await
+    }
+
+    async fn read_rest(
+        &mut self,
+        target: &mut Cluster<impl Network>,
+        config: &FlowConfig,
+        isolation: IsolationLevel,
+    ) -> Result<Changes, Error> {
         let topic = &config.offsets_topic;
         let indices = target.topic(topic).await?.indices();
         if self.0.len() != indices.len() {
             self.0 = target.offsets(topic, &indices, EARLIEST).await?;
         }
         let ends = target.offsets(topic, &indices, LATEST).await?;
-        self.read_to(target, config, &ends, IsolationLevel::ReadCommitted).await
+        self.read_to(target, config, &ends, isolation).await
     }
 
     /// Reads the records before the caller's `own` records, and passes over these. It includes open and aborted

@@ -4,7 +4,8 @@ use flowstone_client::{Cluster, Error, Network, check};
 use flowstone_types::AclOperation;
 use flowstone_wire::messages::metadata_request::MetadataRequestTopic;
 use flowstone_wire::messages::{
-    DescribeGroupsRequest, DescribeTransactionsRequest, GroupId, MetadataRequest,
+    DescribeClusterRequest, DescribeGroupsRequest, DescribeTransactionsRequest, GroupId,
+    MetadataRequest, TransactionalId,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
@@ -13,6 +14,17 @@ use crate::flow::Flow;
 
 /// First version of Metadata that tells the operations which the client may use (KIP-430).
 const OPERATIONS_SINCE: i16 = 8;
+/// The operations of a topic that no other operation implies.
+const TOPIC_OPERATIONS: [AclOperation; 6] = [
+    AclOperation::Read,
+    AclOperation::Write,
+    AclOperation::Create,
+    AclOperation::Delete,
+    AclOperation::Alter,
+    AclOperation::AlterConfigs,
+];
+/// Nobody has an ACL for this name or for its prefix. It is only described.
+const UNUSED_NAME: &str = "-flowstone-unused";
 
 /// What a read has found, or nothing if the mirror may not read it. An error that may pass is returned.
 pub(crate) fn unless_refused<T: Default>(read: Result<T, Error>) -> Result<T, Error> {
@@ -45,6 +57,48 @@ pub(crate) async fn missing_operation(
     Ok(needed.iter().copied().find(|it| has(AclOperation::Describe) && !has(*it)))
 }
 
+/// Whether the client may do anything with a topic, as everybody may where an open cluster has no ACL.
+pub(crate) async fn has_every_operation(
+    cluster: &mut Cluster<impl Network>,
+    topic: &str,
+) -> Result<bool, Error> {
+    unless_refused(
+        missing_operation(cluster, topic, &TOPIC_OPERATIONS).await.map(|it| it.is_none()),
+    )
+}
+
+/// Whether the client may use a topic and a transactional id that no ACL names.
+pub(crate) async fn allows_any_name(cluster: &mut Cluster<impl Network>) -> Result<bool, Error> {
+    Ok(has_every_operation(cluster, UNUSED_NAME).await?
+        && !hides_transactional_id(cluster, TransactionalId(string(UNUSED_NAME))).await?)
+}
+
+/// Also true if the cluster does not tell.
+pub(crate) async fn may_change_acls(cluster: &mut Cluster<impl Network>) -> Result<bool, Error> {
+    if !cluster.any().await?.speaks::<DescribeClusterRequest>() {
+        return Ok(true);
+    }
+    let request =
+        DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
+    let operations = cluster.call_any(|_| request).await?.cluster_authorized_operations;
+    let has = |it: AclOperation| operations & (1 << it.number()) != 0;
+    Ok(has(AclOperation::Alter) || !has(AclOperation::Describe))
+}
+
+/// Any broker answers that, also one that is not the id's coordinator.
+async fn hides_transactional_id(
+    cluster: &mut Cluster<impl Network>,
+    id: TransactionalId,
+) -> Result<bool, Error> {
+    if !cluster.any().await?.speaks::<DescribeTransactionsRequest>() {
+        return Ok(false);
+    }
+    let request = DescribeTransactionsRequest::default().with_transactional_ids(vec![id]);
+    let states = cluster.call_any(|_| request).await?.transaction_states;
+    let refused = ErrorCode::TransactionalIdAuthorizationFailed as i16;
+    Ok(states.iter().any(|it| it.error_code == refused))
+}
+
 impl<N: Network + Clone> Flow<N> {
     /// Checks the rights on a topic of the target, which need not exist.
     pub(crate) async fn check_rights_on_copy(
@@ -72,18 +126,9 @@ impl<N: Network + Clone> Flow<N> {
         if groups.iter().any(|it| it.error_code == ErrorCode::GroupAuthorizationFailed as i16) {
             missing.push(self.lacks(AclOperation::Read, &format!("group {group}")));
         }
-        if self.config.mode == Mode::Copy
-            && target.any().await?.speaks::<DescribeTransactionsRequest>()
-        {
-            let id = self.transactional_id();
-            let request =
-                DescribeTransactionsRequest::default().with_transactional_ids(vec![id.clone()]);
-            let states = target.call_any(|_| request).await?.transaction_states;
-            let refused = ErrorCode::TransactionalIdAuthorizationFailed as i16;
-            if states.iter().any(|it| it.error_code == refused) {
-                let resource = format!("transactional id {}", id.0);
-                missing.push(self.lacks(AclOperation::Write, &resource));
-            }
+        let id = self.transactional_id();
+        if self.config.mode == Mode::Copy && hides_transactional_id(target, id.clone()).await? {
+            missing.push(self.lacks(AclOperation::Write, &format!("transactional id {}", id.0)));
         }
         Ok(missing)
     }

@@ -7,11 +7,13 @@ use flowstone_client::{Cluster, Configs, Error, Network, Topic};
 use flowstone_wire::ErrorCode;
 
 use crate::config::Mode;
-use crate::flow::Flow;
+use crate::flow::{Clients, Flow};
+use crate::guard::{Danger, Evidence};
 use crate::mark::Mark;
 use crate::reader::Reader;
 use crate::rights::unless_refused;
 use crate::selection::LeftOut;
+use crate::subjects::Subjects;
 
 /// What a flow does with the source's `_schemas`.
 #[derive(Default)]
@@ -20,6 +22,16 @@ pub(crate) struct Placement {
     pub name: Option<String>,
     /// Why the target's registry lacks the source's schemas.
     pub remark: Option<LeftOut>,
+    pub other_registry: Option<OtherRegistry>,
+}
+
+/// A registry in the target that does not get the source's schemas.
+#[derive(Clone, Debug)]
+pub(crate) struct OtherRegistry {
+    /// The target's brokers run it.
+    is_owned: bool,
+    /// The name of the copy of `_schemas`, if there is one.
+    copy: Option<String>,
 }
 
 /// The `_schemas` of the target.
@@ -29,10 +41,18 @@ enum InTarget {
     Free,
     /// It is or was the copy of the source's topic, or its original.
     Related,
-    /// It belongs to the target, or to another source. A topic that the mirror may not describe counts too.
+    /// It belongs to the target, or to another source.
     Other,
+    /// The mirror may not describe it, or has no use for it.
+    Unknown,
     /// The target's brokers write it as their own registry.
     Owned,
+}
+
+impl InTarget {
+    const fn has_other_schemas(self) -> bool {
+        matches!(self, Self::Other | Self::Owned)
+    }
 }
 
 impl<N: Network + Clone> Flow<N> {
@@ -60,45 +80,85 @@ impl<N: Network + Clone> Flow<N> {
         let may_return = is_exact && config.topics.selects(&renamed_back);
         let in_target = if may_keep_name && (is_selected || may_return) {
             self.schemas_in_target(source, target).await?
-        } else if is_exact && self.schemas_in_target(source, target).await == Ok(InTarget::Owned) {
-            InTarget::Owned
         } else {
-            InTarget::Other
+            let found = self.schemas_in_target(source, target).await.ok();
+            found.filter(|it| it.has_other_schemas()).unwrap_or(InTarget::Unknown)
         };
-        let kept = Placement { name: Some(SCHEMAS.to_owned()), remark: None };
+        let kept = Placement { name: Some(SCHEMAS.to_owned()), ..Placement::default() };
         let mut placement = match in_target {
             InTarget::Related => kept,
             _ if !is_selected => self.left_behind("topics does not select it. Add it to topics"),
             InTarget::Free => kept,
-            InTarget::Other | InTarget::Owned if renamed != SCHEMAS => {
+            InTarget::Other | InTarget::Owned | InTarget::Unknown if renamed != SCHEMAS => {
                 let why = format!(
                     "is copied as {renamed}, which the schema registry in {alias} does not read. Only mode = exact keeps the name, and only if {alias} has neither of the two topics"
                 );
-                Placement { name: Some(renamed), remark: Some(LeftOut::remark(SCHEMAS, why)) }
+                let remark = Some(LeftOut::remark(SCHEMAS, why));
+                Placement { name: Some(renamed), remark, other_registry: None }
             }
             // The survey refuses a topic that is not a mirror topic of its source.
-            InTarget::Other | InTarget::Owned if is_exact && config.names(SCHEMAS) => kept,
-            InTarget::Other | InTarget::Owned => self.left_behind(&format!(
+            InTarget::Other | InTarget::Owned | InTarget::Unknown
+                if is_exact && config.names(SCHEMAS) =>
+            {
+                kept
+            }
+            InTarget::Other | InTarget::Owned | InTarget::Unknown => self.left_behind(&format!(
                 "{alias} has its own topic of that name, or the mirror lacks the permissions for it"
             )),
         };
-        if let Some(remark) = &mut placement.remark
-            && in_target == InTarget::Owned
-            && is_exact
-        {
-            let why = format!(
-                "{alias} runs its own schema registry, so consumers there would decode copied records with wrong schemas. If the copied topics use no schemas, or their consumers use the registry of {}, add {SCHEMAS} to topics.exclude",
-                config.source.alias
-            );
-            *remark = match &placement.name {
-                Some(name) => LeftOut::remark(SCHEMAS, format!("is copied as {name}, but {why}")),
-                None => LeftOut::remark(SCHEMAS, why),
-            };
-            remark.state = placement.name.is_none().then_some("refused");
-            remark.is_fault = true;
-            remark.is_selected = is_selected;
-        }
+        placement.other_registry = in_target.has_other_schemas().then(|| OtherRegistry {
+            is_owned: in_target == InTarget::Owned,
+            copy: placement.name.clone(),
+        });
         Ok(placement)
+    }
+
+    /// Those of these topics whose consumers in the target would get other schemas for the ids in the records.
+    pub(crate) async fn wrong_schemas(
+        &self,
+        (source, target): &mut Clients<N>,
+        topics: &[String],
+    ) -> Result<Option<Danger>, Error> {
+        let registry = self.findings.borrow().other_registry.clone();
+        let Some(registry) = registry.filter(|_| !topics.is_empty()) else { return Ok(None) };
+        let ours = Subjects::read(source).await?;
+        let theirs = match Subjects::read(target).await {
+            Err(error) if registry.is_owned && !error.may_pass() => Subjects::default(),
+            theirs => theirs?,
+        };
+        let differing = ours.topics_that_differ(&theirs);
+        let topics = topics.iter().filter(|it| differing.contains(it.as_str())).cloned().collect();
+        let why = format!(
+            "{} runs its own schema registry, so consumers there would decode copied records with wrong schemas. Import the schemas there with their ids. If the consumers use the registry of {}, add {SCHEMAS} to topics.exclude",
+            self.config.target.alias, self.config.source.alias
+        );
+        Ok(Danger::of(topics, Evidence::Possible(why)))
+    }
+
+    /// What a command says about the schemas of the last survey's topics, if the target's registry may have others.
+    pub(crate) async fn compare_schemas(&self) -> Option<LeftOut> {
+        let registry = self.findings.borrow().other_registry.clone()?;
+        let topics = self.findings.borrow().selected.clone();
+        let danger = match Box::pin(self.wrong_schemas(&mut self.clients(), &topics)).await {
+            Ok(danger) => danger?,
+            Err(error) => {
+                let alias = &self.config.target.alias;
+                let why = format!("is not compared with the schemas of {alias}: {error}");
+                return Some(LeftOut::remark(SCHEMAS, why));
+            }
+        };
+        let mut fault = match &registry.copy {
+            // The survey refuses that topic.
+            Some(copy) if copy == SCHEMAS => {
+                LeftOut::remark(SCHEMAS, format!("is not copied. {danger}"))
+            }
+            Some(copy) => LeftOut::remark(SCHEMAS, format!("is copied as {copy}. {danger}")),
+            None => LeftOut::remark(SCHEMAS, danger.to_string()),
+        };
+        fault.state = registry.copy.is_none().then_some("refused");
+        fault.is_fault = true;
+        fault.is_selected = self.config.topics.selects(SCHEMAS);
+        Some(fault)
     }
 
     pub(crate) fn left_behind(&self, why: &str) -> Placement {
@@ -106,7 +166,7 @@ impl<N: Network + Clone> Flow<N> {
         let why = format!("is not copied, so consumers in {alias} may lack their schemas: {why}");
         let mut remark = LeftOut::remark(SCHEMAS, why);
         remark.is_fault = self.config.names(SCHEMAS);
-        Placement { name: None, remark: Some(remark) }
+        Placement { remark: Some(remark), ..Placement::default() }
     }
 
     async fn schemas_in_target(
@@ -116,7 +176,7 @@ impl<N: Network + Clone> Flow<N> {
     ) -> Result<InTarget, Error> {
         let exists = match target.refresh(Some(&[SCHEMAS.to_owned()])).await {
             Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {
-                return Ok(InTarget::Other);
+                return Ok(InTarget::Unknown);
             }
             Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) => false,
             listed => listed.map(|()| true)?,

@@ -66,6 +66,7 @@ impl<N: Network + Clone> Flow<N> {
                 Ok(()) | Err(_) => {}
             }
         }
+        all.extend(self.compare_schemas().await);
         Ok(all)
     }
 
@@ -87,8 +88,8 @@ impl<N: Network + Clone> Flow<N> {
         all.extend(unmatched.map(|entry| config.without_match(entry, "topics.exclude")));
         all.extend(of_schemas);
         let new = self.findings.borrow_mut().see_left_out(all);
-        if self.share().is_some() {
-            new.iter().for_each(|it| self.warn(it));
+        for it in new.iter().filter(|_| self.share().is_some()) {
+            self.warn(it);
         }
     }
 }

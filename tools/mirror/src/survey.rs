@@ -361,15 +361,22 @@ impl<N: Network + Clone> Flow<N> {
             all.push(surveyed);
         }
         place_new_topics(&mut all, &config.source.alias);
-        self.findings.borrow_mut().awaited = awaited;
         self.note_left_out([source.topics(), target.topics()], &all, schemas.remark);
+        let mut findings = self.findings.borrow_mut();
+        findings.awaited = awaited;
+        findings.selected = all.iter().map(|it| it.source.name.clone()).collect();
+        findings.other_registry = schemas.other_registry;
         Ok(all)
     }
 
     /// A message for each entry of a field rule's `topics` that no survey has found among the selected topics.
     pub fn unused_rules(&self) -> Vec<String> {
         let findings = self.findings.borrow();
-        findings.unused_rules().iter().map(|entry| format!("{entry} matches no selected topic")).collect()
+        findings
+            .unused_rules()
+            .iter()
+            .map(|entry| format!("{entry} matches no selected topic"))
+            .collect()
     }
 
     /// An unused entry may be the misspelt name of any topic without a rule, so no such topic is copied.

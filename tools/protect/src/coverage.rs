@@ -70,6 +70,11 @@ impl Coverage {
         }
     }
 
+    /// Whether any record or schema was searched.
+    pub const fn has_evidence(&self) -> bool {
+        self.has_evidence
+    }
+
     /// The paths that name no field, and the settings that consumers may not bear.
     pub fn remarks(&self, rule: &Rule) -> Vec<Remark> {
         let mut remarks = Vec::new();
@@ -79,11 +84,12 @@ impl Coverage {
         if !self.has_evidence {
             add("its paths are not checked, because its topics have no record or schema", false);
         }
-        let unmatched = rule.paths.iter().filter(|path| !self.found.contains(&path.text));
+        let unmatched =
+            rule.paths.iter().filter(|path| !path.is_optional && !self.found.contains(&path.text));
         for path in unmatched.filter(|_| self.has_evidence) {
             let is_exposure = self.keeps_unnamed && path.action != Action::Keep;
             let advice = if is_exposure {
-                ". If it is misspelt, its field leaves in clear. Correct it, or list single fields under keep"
+                ". If it is misspelt, its field leaves in clear. Correct it, or list single fields under keep. If the path is right, add :optional to it"
             } else {
                 ""
             };

@@ -15,6 +15,9 @@ use crate::{Keys, Rule, Rules};
 const PREFIX: &str = "rule1";
 /// Each write to a mirror topic has the fingerprint. A rule with more paths has one hash for all of them.
 const HASHES_MAX: usize = 48;
+/// What is hashed for `key = token`, with a `key-format` and without one.
+const TOKENS_IN_KEY: &str = "tokens in key";
+const TOKEN_OF_KEY: &str = "token of key";
 
 /// The protection of one topic. Its text is empty if the topic has no rule.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -49,7 +52,6 @@ impl Rules {
 
 impl Hashes {
     fn of(rule: &Rule, keys: &Keys) -> Self {
-        let hash = |text: &str| hex(&sha256(text.as_bytes())[..3]);
         let of_path = |kind: &str, names: &[Option<String>]| {
             let names = names.iter().map(|name| name.as_deref().unwrap_or_default());
             hash(&[kind].into_iter().chain(names).collect::<Vec<_>>().join("\0"))
@@ -80,7 +82,7 @@ impl Hashes {
         }
         shown.extend(rule.headers.iter().map(|name| hash(&format!("header\0{name}"))));
         shown.extend((rule.key == Action::Keep).then(|| hash("key")));
-        let tokens = if rule.key_format.is_some() { "tokens in key" } else { "token of key" };
+        let tokens = if rule.key_format.is_some() { TOKENS_IN_KEY } else { TOKEN_OF_KEY };
         hidden.extend((rule.key == Action::Token).then(|| hash(tokens)));
         if shown.len() + hidden.len() > HASHES_MAX {
             let all: String = shown.into_iter().chain(hidden).collect();
@@ -93,6 +95,24 @@ impl Hashes {
 }
 
 impl Fingerprint {
+    /// Whether this process may write to a copy with the `stored` text, and would record other paths there.
+    pub fn would_change(&self, stored: &str) -> bool {
+        let is_recorded = parse(stored)
+            .zip(self.rule.as_ref())
+            .is_some_and(|((_, old), new)| old.shown == new.shown && old.hidden == new.hidden);
+        !is_recorded && self.after(stored).is_ok()
+    }
+
+    /// Whether a copy with the `stored` text may have tokens as keys. The text of a long rule does not tell.
+    pub fn may_have_token_keys(stored: &str) -> bool {
+        parse(stored).is_some_and(|(_, Hashes { keys, shown, hidden })| {
+            let may_be_long = !keys.is_empty() && shown.len() == 1 && hidden.is_empty();
+            let has_clear_keys = shown.contains(&hash("key"));
+            [TOKENS_IN_KEY, TOKEN_OF_KEY].iter().any(|it| hidden.contains(&hash(it)))
+                || (may_be_long && !has_clear_keys)
+        })
+    }
+
     /// The text that a copy gets when this process writes to it. `stored` is its text so far. The error says why this process
     /// must not write, and follows the name of the copy.
     pub fn after(&self, stored: &str) -> Result<String, String> {
@@ -130,6 +150,10 @@ impl fmt::Display for Fingerprint {
             [shown, hidden].map(|all| all.iter().map(String::as_str).collect::<Vec<_>>().join("."));
         write!(f, "{PREFIX}:{}:{keys}:{shown}:{hidden}", self.version)
     }
+}
+
+fn hash(text: &str) -> String {
+    hex(&sha256(text.as_bytes())[..3])
 }
 
 fn parse(text: &str) -> Option<(u32, Hashes)> {

@@ -31,6 +31,8 @@ pub(crate) struct Path {
     /// `None` is `*`.
     pub names: Vec<Option<String>>,
     pub action: Action,
+    /// The operator knows that records may lack the field.
+    pub is_optional: bool,
 }
 
 impl Path {
@@ -41,10 +43,16 @@ impl Path {
     }
 
     fn parse(text: &str, action: Action) -> Result<Self, String> {
-        let (path, action) = match (&split(text, ':')[..], action) {
+        let mut parts = split(text, ':');
+        let is_optional = parts.len() > 1 && parts.pop_if(|it| *it == "optional").is_some();
+        let (path, action) = match (&parts[..], action) {
             ([path], _) => (*path, action),
             ([path, "last4"], Action::Mask) => (*path, Action::MaskButLastFour),
-            _ => return Err(format!("`{text}`: only mask takes a suffix, and only :last4")),
+            _ => {
+                return Err(format!(
+                    "`{text}`: a path may end with :optional, and one of mask with :last4 or :last4:optional"
+                ));
+            }
         };
         let mut names = Vec::new();
         for (index, mut name) in split(path, '.').into_iter().enumerate() {
@@ -78,7 +86,7 @@ impl Path {
         if action == Action::Keep && names == [None] {
             names.clear(); // Also a value that has no fields.
         }
-        Ok(Self { text: text.to_owned(), names, action })
+        Ok(Self { text: text.to_owned(), names, action, is_optional })
     }
 
     /// Whether one of the two paths may name a field at or below the other.

@@ -309,6 +309,12 @@ impl Rule {
         self.drops
     }
 
+    /// Whether it keeps a field, and has a protecting path that every sample must match.
+    pub fn may_expose(&self) -> bool {
+        self.paths.iter().any(|path| path.action == Action::Keep)
+            && self.paths.iter().any(|path| path.action != Action::Keep && !path.is_optional)
+    }
+
     /// Whether it reads schemas from the registry.
     pub fn needs_schemas(&self) -> bool {
         let mut formats = self.format.into_iter().chain(self.key_format);

@@ -49,6 +49,8 @@ pub struct Copying {
     pub scope: Scope,
     /// A field rule is there to give the copy other readers.
     pub is_protected: bool,
+    /// The copy may be in use as a topic of its own. So an ALLOW that it had before the mirror is not the mirror's.
+    pub is_writable: bool,
     /// The copy is the topic of the first site, whose producers have left for the source.
     pub is_first_site: bool,
     /// That topic has the ACLs of a backup. It may lack any DENY, and may have lost any ALLOW on purpose.
@@ -224,7 +226,9 @@ impl Copying {
         remaining: impl Iterator<Item = &'a Rule>,
     ) -> AclHistory {
         let before = &self.history;
-        let allows = wanted.iter().filter(|it| it.allows());
+        let was_listed = |it: &Rule| before.has_copied(it) || before.is_kept(it);
+        let allows =
+            wanted.iter().filter(|it| it.allows() && (!self.is_writable || was_listed(it)));
         let mut next = AclHistory {
             copied: allows.chain(created).map(RuleId::of).collect(),
             lapsed: self.lapsed(source).collect(),
@@ -239,7 +243,7 @@ impl Copying {
                 wanted.contains(rule) || (*rule == Rule::placeholder() && self.must_refuse(source));
             if before.is_kept(rule) && !is_back {
                 next.kept.insert(id);
-            } else if !rule.allows() && (before.has_copied(rule) || before.is_kept(rule)) {
+            } else if !rule.allows() && was_listed(rule) {
                 next.copied.insert(id);
             }
         }
@@ -346,7 +350,8 @@ impl Copying {
         let mut rules: BTreeSet<Rule> =
             source.literal(&self.source).filter_map(as_copied).collect();
         let in_target = target.access(&self.copy).0;
-        let of_others = in_target.iter().filter(|it| !self.history.has_copied(it) && !self.history.is_own(it));
+        let of_others =
+            in_target.iter().filter(|it| !self.history.has_copied(it) && !self.history.is_own(it));
         let would_be_open = target.is_open == Some(true)
             && self.must_refuse(source)
             && !rules.iter().chain(of_others).any(Rule::allows);

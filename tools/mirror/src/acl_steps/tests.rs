@@ -224,7 +224,8 @@ fn first_site(scope: Scope, at_promotion: Option<BTreeSet<RuleId>>) -> Copying {
 #[test]
 fn a_rebuilt_source_has_revoked_no_reader_of_the_lost_one() {
     let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
-    let from = |id: &str| Copying { source_id: id.into(), ..pay(Scope::All, AclHistory::default()) };
+    let from =
+        |id: &str| Copying { source_id: id.into(), ..pay(Scope::All, AclHistory::default()) };
     let list = from("lost").steps(&closed("+anna:read"), &closed("")).history;
     let stored = CopiedAcls::from([("pay".to_owned(), list)]);
     for (id, remove) in [("rebuilt", ""), ("lost", "+anna:read")] {
@@ -261,8 +262,11 @@ fn a_promoted_topic_that_has_lost_its_metadata_has_removed_no_acl_of_the_first_s
     let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
     let at_promotion = closed(BOTH).digests("pay");
     let lineage = |directory| Lineage([format!("directory {directory}")].into());
-    let mut copying =
-        Copying { at_promotion, lineage: lineage("old"), ..pay(Scope::Changes, AclHistory::default()) };
+    let mut copying = Copying {
+        at_promotion,
+        lineage: lineage("old"),
+        ..pay(Scope::Changes, AclHistory::default())
+    };
     for _ in 0..2 {
         copying.see_lineage(&lineage("new"), false);
         let it = copying.steps(&closed(""), &closed(BOTH));
@@ -275,6 +279,17 @@ fn a_promoted_topic_that_has_lost_its_metadata_has_removed_no_acl_of_the_first_s
 fn an_allow_that_both_clusters_have_follows_the_source() {
     let it = steps("+anna:read", ("+anna:read +ops:read", Some(false)), "", Scope::All);
     assert_eq!(it.history, listed("+anna:read"));
+}
+
+#[test]
+fn a_writable_copy_loses_only_the_readers_that_the_mirror_has_created() {
+    const BOTH: &str = "+anna:read +ops:read";
+    let closed = |text| ClusterAcls::new(Some(acls(text)), Some(false));
+    let mut copying = Copying { is_writable: true, ..pay(Scope::All, AclHistory::default()) };
+    for target in ["+ops:read", BOTH] {
+        copying.history = copying.steps(&closed(BOTH), &closed(target)).history;
+    }
+    assert_eq!(copying.steps(&closed(""), &closed(BOTH)).remove, rules("+anna:read"));
 }
 
 #[test]

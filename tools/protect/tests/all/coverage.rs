@@ -41,3 +41,12 @@ fn a_path_that_the_schema_lacks_is_named() {
     let settings = "format=json-schema; keep=c; mask=c.email, c.emial";
     assert_eq!(unmatched(settings, b"\0\0\0\0\x07{}", &schemas), ["c.emial!"]);
 }
+
+#[test]
+fn an_optional_path_need_not_match() {
+    let check = |settings| unmatched(settings, br#"{"c":{"optional":1}}"#, &Schemas::default());
+    assert_eq!(check("keep=c; mask=c.a:optional, c.b:last4:optional, optional"), ["optional!"]);
+    assert_eq!(check("keep=c, d:optional; mask=c.optional, c.a"), ["c.a!"]);
+    assert!(!rule("keep=c; mask=c.a:optional").may_expose());
+    assert!(rule("keep=c; mask=c.a").may_expose());
+}

@@ -83,3 +83,33 @@ fn a_protected_path_that_shows_more_needs_a_higher_version() {
         assert_eq!(new.after(&with(&old, &keys()).to_string()).is_ok(), is_taken, "{added}");
     }
 }
+
+#[test]
+fn only_other_paths_change_a_recorded_rule() {
+    for (change, would_change) in [
+        ("version=1", false),
+        ("r.mask=c.email:optional", false),
+        ("r.mask=c.email, c.crad", true),
+        ("r.mask=", false),
+        ("r.mask=c.emial; version=1", true),
+    ] {
+        assert_eq!(with(change, &keys()).would_change(&stored()), would_change, "{change}");
+    }
+    assert!(with("version=0", &keys()).would_change(""));
+}
+
+#[test]
+fn the_stored_text_tells_whether_keys_are_tokens() {
+    let long = format!("r.keep={}", Vec::from_iter((0..50).map(|it| it.to_string())).join(","));
+    for (change, expected) in [
+        ("r.key=token", true),
+        ("r.key-format=json", true),
+        ("r.key=keep", false),
+        ("r.key=keep; r.keep=; r.token=id", false),
+        (&long, true),
+    ] {
+        let text = with(change, &keys()).to_string();
+        assert_eq!(Fingerprint::may_have_token_keys(&text), expected, "{change}");
+    }
+    assert!(!Fingerprint::may_have_token_keys(""));
+}

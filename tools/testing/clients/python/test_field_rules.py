@@ -247,6 +247,30 @@ def test_a_plan_names_a_path_that_matches_nothing(sites, new_mirror, name):
         assert "`customer.emial` matches no field" in new_mirror({"keep": keep, "mask": "customer.emial"}).fails("plan", status)
 
 
+@pytest.mark.parametrize("mode", ["exact", "copy"])
+def test_a_misspelt_path_is_refused_before_its_rule_is_recorded(sites, new_mirror, name, mode):
+    def with_mask(paths):
+        return new_mirror({"keep": "customer", "mask": paths}, keys={"mode": mode})
+
+    produce(sites[0], name, ['{"customer":{"card":"4111"}}'])
+    assert "`customer.crad` matches no field" in with_mask("customer.crad").fails("run", 2)
+    assert f"a.{name}" not in sites[1].cli.run("topics list").stdout.split()
+    optional = with_mask("customer.card, customer.phone:optional")
+    optional.rows("plan")
+    copy_all(optional)
+
+    # No record has the phone, but its path is recorded.
+    produce(sites[0], name, ['{"customer":{"card":"4112"}}'])
+    copy_all(with_mask("customer.card, customer.phone"))
+
+    produce(sites[0], name, ['{"customer":{"card":"4113","email":"anna"}}'])
+    changed = with_mask("customer.card, customer.phone:optional, customer.emial")
+    changed.start()
+    until(lambda: changed.has_logged(f"error: topic {name}: protect.r: `customer.emial` matches no field"))
+    assert changed.stop() == 0
+    assert transactions.read(sites[1].bootstrap, f"a.{name}") == ['{"customer":{"card":"****"}}'] * 2
+
+
 def test_a_flow_can_deny_by_default(sites, new_mirror, name):
     sites[0].cli(f"topics create {name}-new")
     mirror = new_mirror(None, {"unchanged": name}, {"topics": f"{name}.*"})

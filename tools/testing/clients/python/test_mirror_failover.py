@@ -1318,9 +1318,9 @@ def test_a_tombstone_deletes_a_key_that_was_written_in_the_cloud(sites: Sites, n
     a, b = sites
     mirror = fail_over_with_tokens(a, new_mirror, name, tmp_path)
     b.write(name, "deleted={}", f"k={CARD}")
-    mirror.rows("return --to a --all")
+    assert "tokens as keys" in mirror.fails("return --to a --all", 0)
     catch_up(mirror).rows("promote --to a --all")
-    mirror.rows("return --to b --all --yes")
+    assert "tokens as keys" not in mirror.fails("return --to b --all --yes", 0)
     a.write(name, "deleted=")
     catch_up(mirror).rows("verify")
     assert list(dict(record.split("=") for record in b.table(name)).values()) == [CARD, ""]

@@ -239,7 +239,7 @@ async fn plan(
             flow.config.target.alias
         ));
     }
-    found.notes.iter().chain(&found.gaps).for_each(note);
+    found.notes.iter().chain(&topic.name_token_keys()).chain(&found.gaps).for_each(note);
     for line in flow.config_notes(&mut clients.1, topic).await? {
         note(format!("{name}: {line}"));
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use flowstone_client::mirror::SCHEMAS;
 use flowstone_mirror::{HEARTBEATS, Host};
-use flowstone_protect::{Coverage, Fingerprint, Rule, Rules};
+use flowstone_protect::{Cause, Coverage, Fingerprint, Rule, Rules};
 use flowstone_types::Timestamp;
 
 use super::log;
@@ -74,6 +74,39 @@ impl Host for Process {
             }
         }
         Ok(protected.map(|it| it.batch))
+    }
+
+    fn may_expose(&self, topic: &str) -> bool {
+        self.rules.for_topic(topic).is_some_and(Rule::may_expose)
+    }
+
+    fn search(&self, topic: &str, batch: &Bytes, found: &mut Coverage) -> Result<bool, String> {
+        let mut protection = self.protection.borrow_mut();
+        // The rule fetches the schemas of the batch.
+        let applied = protection.apply(topic, batch);
+        protection.search(topic, batch, found);
+        match applied {
+            Err(refusal) if matches!(refusal.cause, Cause::Registry(_)) => Err(refusal.to_string()),
+            // The partition stops at that record, and names the cause.
+            Err(_) => Ok(true),
+            Ok(protected) => Ok(protected.is_some()),
+        }
+    }
+
+    fn exposing_paths(&self, topics: &[String], mut found: Coverage) -> Vec<String> {
+        let Some(rule) = topics.first().and_then(|it| self.rules.for_topic(it)) else {
+            return Vec::new();
+        };
+        let exposures = |found: &Coverage| -> Vec<String> {
+            found.remarks(rule).into_iter().filter(|it| it.is_exposure).map(|it| it.text).collect()
+        };
+        // All flows wait for these requests.
+        for topic in topics {
+            if !found.has_evidence() || !exposures(&found).is_empty() {
+                self.protection.borrow_mut().search_latest_schema(topic, &mut found);
+            }
+        }
+        exposures(&found)
     }
 
     fn tokenises_keys(&self, topic: &str) -> bool {

@@ -26,7 +26,8 @@ const SAMPLE_CHARS_MAX: usize = 300;
 #[command(after_help = "\
 The sample is the first value of a topic after its field rule.
 The exit status is 1 if a selected or named topic cannot be copied, if a permission is missing, if a field rule matches
-no selected topic, or if a path that protects a field matches nothing while `keep` lets unnamed fields leave.
+no selected topic, or if a path that protects a field matches nothing while `keep` lets unnamed fields leave. It is also 1
+if everybody could read the copy of a restricted topic, or if the target's registry has other schemas for a topic's ids.
 
 Examples:
   flowstone mirror plan -c mm2.properties")]
@@ -96,6 +97,8 @@ impl Plan {
             problems.extend(flow.unused_rules().iter().map(|why| format!("{name}: {why}")));
             let missing = block_on(flow.missing_rights(&mut target))?;
             problems.extend(missing.iter().map(|why| format!("{name}: {why}")));
+            let open = block_on(flow.open_copies(&mut flow.clients(), &topics))?;
+            problems.extend(open.iter().map(|danger| format!("{name}: {danger}")));
             let ring = block_on(flow.running_ring(&target, &topics));
             problems.extend(ring.map(|why| format!("{name}: {why}")));
             let copies: Vec<_> = topics.iter().filter(|it| it.step == Step::Copy).collect();

@@ -64,8 +64,11 @@ impl Run {
         if !without_effect.is_empty() {
             log(&format!("these keys have no effect: {}", without_effect.join(", ")));
         }
+        // A new flow must not end those that copy already.
+        let has_one_flow = flows.len() == 1;
         for flow in &mut flows {
             flow.accepts_gaps = self.accept_gap;
+            flow.ends_if_refused = has_one_flow;
         }
         match &mut *flows {
             _ if self.skip.is_empty() => {}
