@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_client::mirror::{
-    MirrorState, REGISTRY_OWNER, SCHEMAS, is_from_store, marking, state_of,
-};
+use flowstone_client::mirror::{MirrorState, is_from_store, marking, state_of};
 use flowstone_client::{Cluster, Error, Network, NewTopic};
 use flowstone_mirror::{FROM_BACKUP, WITH_ACLS, restore_before_return};
 use flowstone_wire::{ErrorCode, hyphenated};
@@ -72,19 +70,6 @@ impl<'a, N: Network> Target<'a, N> {
             }
             existing.push(name.as_str());
             skipped.extend(Some(&manifest.topics[&generation]).filter(|it| it.name == *name));
-        }
-        let has_other_schemas = match skipped.iter().find(|it| it.name == SCHEMAS) {
-            Some(schemas) => {
-                // The metadata has the cluster's id.
-                self.retry(async |cluster| cluster.refresh(Some(&[])).await).await?;
-                !self.has_same_offsets(schemas).await.unwrap_or(false)
-            }
-            None => existing.contains(&SCHEMAS),
-        };
-        if has_other_schemas {
-            self.host.warn(format!(
-                "this cluster already has {SCHEMAS}. Unless that topic is the backup's original, its ids name other schemas, and consumers would misread the restored records. To restore the schemas, stop the producers, set its config {REGISTRY_OWNER}=false, and delete it"
-            ));
         }
         if !existing.is_empty() {
             let names = existing.join(", ");

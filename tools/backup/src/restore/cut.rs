@@ -1,4 +1,4 @@
-//! Where `--until` ends a partition.
+//! Where a restored partition begins, and where `--until` ends it.
 
 use bytes::Bytes;
 use flowstone_batch::{BatchError, Limits, Selection, batches, records};
@@ -12,6 +12,26 @@ pub struct Cut {
     pub batches: Bytes,
     /// The offset of the first record that is not restored.
     pub end: i64,
+}
+
+/// The batches of a segment without the records below the offset `start`, which may lie within a batch.
+pub fn without_records_before(segment: &Segment, start: i64) -> Result<Bytes, BatchError> {
+    let all = &segment.batches;
+    let limits = Limits::default();
+    for batch in batches(all) {
+        let (position, header, batch) = batch?;
+        if header.base_offset.0 >= start {
+            return Ok(all.slice(position..));
+        }
+        if header.last_offset().0 >= start {
+            let batch = all.slice_ref(batch);
+            let later = Selection::new(&batch, &limits, |it| it.offset.0 >= start)?;
+            let rest = &all[position + batch.len()..];
+            let first = later.rewrite(None, &limits)?.unwrap_or(batch);
+            return Ok([&first, rest].concat().into());
+        }
+    }
+    Ok(Bytes::new())
 }
 
 /// Cuts a segment before its first record with a timestamp after `until`. `None` if it has no such record.

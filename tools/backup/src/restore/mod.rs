@@ -10,12 +10,13 @@ mod cut;
 mod existing;
 mod plan;
 mod records;
+mod registry;
 mod schemas;
 mod topic;
 
 pub use acls::{Authorizer, RestoredAcls};
 pub use configs::{overrides_at, raised_limits, restored_configs};
-pub use cut::{Cut, cut};
+pub use cut::{Cut, cut, without_records_before};
 pub use schemas::SchemasUntil;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ use flowstone_client::mirror::{SCHEMAS, state_of};
 use flowstone_client::{Cluster, Error, Network, RETRY_EVERY};
 use flowstone_mirror::FROM_BACKUP;
 
-use crate::{Archive, CommandError, Configs, Event, Host, Manifest, Segments, Topic};
+use crate::{Archive, CommandError, Configs, Event, Host, Manifest, PartitionKey, Segments, Topic};
 
 /// In a restored topic's `flowstone.mirror.source`, the sum of the offsets at which the restored partitions end follows this.
 const OFFSETS: &str = ":offsets=";
@@ -50,6 +51,8 @@ pub struct Options {
     pub generation: Option<u32>,
     /// Each partition ends before its first record with a later timestamp.
     pub until: Option<i64>,
+    /// Whether it also restores the records below the source's last log start.
+    pub with_deleted: bool,
     /// The number of replicas, instead of the source's.
     pub replication_factor: Option<i16>,
     /// Configs instead of the source's. An empty value selects the target's default.
@@ -111,6 +114,7 @@ impl Options {
         let (mut rows, acls) = Box::pin(target.differences(&mut plans)).await.map_err(unchanged)?;
         let lacking = Box::pin(target.lacking_offsets(&existing)).await.map_err(unchanged)?;
         rows.extend(lacking.rows());
+        rows.extend(Box::pin(target.wrong_schemas(&plans)).await.map_err(unchanged)?);
         if !host.approves(&rows) {
             return Err(CommandError::NotApproved);
         }
@@ -119,7 +123,8 @@ impl Options {
             for key in manifest.keys_of(plan.generation) {
                 // The last batch of an earlier attempt is read again: it may have the record at which --until ends.
                 let is_filtered = self.until.is_some() && self.end_of(plan.topic).is_none();
-                target.segments.add(key, if is_filtered { 0 } else { plan.written(key.index) - 1 });
+                let from = if is_filtered { 0 } else { plan.written(key.index) - 1 };
+                target.segments.add(key, from.max(self.start_of(manifest, key)));
             }
         }
         let mut restored = Vec::new();
@@ -147,6 +152,15 @@ impl Options {
             target.commit(group, offsets).await?;
         }
         Ok(restored)
+    }
+
+    /// The offset below which no record of a partition is restored. A topic with another name is there to look at what the
+    /// backup has, so it gets all records.
+    fn start_of(&self, manifest: &Manifest, key: PartitionKey) -> i64 {
+        let name = &manifest.topics[&key.generation].name;
+        let is_renamed = self.new_name.as_ref().is_some_and(|new| new != name);
+        let start = manifest.partition(key).source_start;
+        start.filter(|_| !self.with_deleted && !is_renamed).unwrap_or(0)
     }
 
     /// The time at which the partitions of a topic end. [`SchemasUntil`] filters those of `_schemas` instead.

@@ -9,7 +9,7 @@ use flowstone_wire::{ErrorCode, hyphenated};
 use super::Target;
 use super::acls::Authorizer;
 use super::check::{Plan, Stage};
-use crate::{Acl, CommandError, Entry};
+use crate::{Acl, CommandError, Entry, abridged};
 
 /// The timestamp of ListOffsets for the start of a log.
 const EARLIEST: i64 = -2;
@@ -26,6 +26,7 @@ impl<N: Network> Target<'_, N> {
         let mut rows = Vec::new();
         for plan in plans.iter_mut().filter(|it| it.takes_records()) {
             let (mut before, mut after, unverified) = self.states(plan).await;
+            self.name_deleted_records(plan);
             let has_original = self.read_original(plan, &mut before).await?;
             if let Some(authorizer) = &authorizer {
                 plan.acls =
@@ -38,7 +39,7 @@ impl<N: Network> Target<'_, N> {
                     // Another cluster has principals of its own.
                     Subject::Acl(_) => self.is_source(),
                     Subject::Keys(index) => !unverified.contains(&index),
-                    // A restore is there to bring deleted records back, and the options ask for the rest.
+                    // The options ask for these.
                     _ => false,
                 };
                 row
@@ -61,6 +62,23 @@ impl<N: Network> Target<'_, N> {
         let restored = plans.iter().filter(|it| it.takes_records()).map(|it| it.name).collect();
         rows.extend(authorizer.all_acls(manifest, &existing, &restored));
         Ok((rows, &manifest.acls - &authorizer.acls))
+    }
+
+    /// Tells the operator which records the backup has, and the restore leaves out.
+    fn name_deleted_records(&self, plan: &Plan<'_>) {
+        let left_out = self.manifest.keys_of(plan.generation).filter_map(|key| {
+            let all = Entry::sum(&self.manifest.partition(key).entries).unwrap_or_default();
+            let last = self.options.start_of(self.manifest, key).min(all.end) - 1;
+            (all.from <= last).then(|| format!("{} to {last} of partition {}", all.from, key.index))
+        });
+        let left_out: Vec<String> = left_out.collect();
+        if !left_out.is_empty() {
+            self.host.warn(format!(
+                "{} does not get the offsets that its source had deleted: {}. --with-deleted restores them, and so does --as",
+                plan.name,
+                abridged(&left_out)
+            ));
+        }
     }
 
     pub(super) fn is_source(&self) -> bool {
@@ -133,6 +151,7 @@ impl<N: Network> Target<'_, N> {
                 log.lacks_keys_from = Some(from.min(log.lacks_keys_from.unwrap_or(from)));
                 unverified.retain(|it| *it != key.index);
             }
+            log.start = options.start_of(manifest, key).min(log.end).max(log.start);
             after.logs.insert(key.index, log);
         }
         for (group, offsets) in &topic.groups {

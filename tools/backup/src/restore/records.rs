@@ -9,7 +9,7 @@ use flowstone_client::{Error, Network};
 use flowstone_types::{Offset, Timestamp};
 
 use super::check::Plan;
-use super::{GAPS, SchemasUntil, Target, cut};
+use super::{GAPS, SchemasUntil, Target, cut, without_records_before};
 use crate::{CommandError, Event, PartitionKey, Unreadable};
 
 /// Small segments are collected up to this size, because each write waits for all replicas.
@@ -52,6 +52,7 @@ impl<N: Network> Target<'_, N> {
         let index = key.index;
         let mut end = plan.written(key.index);
         let mut batches = Vec::new();
+        let start = self.options.start_of(self.manifest, key);
         let until = self.options.end_of(plan.topic);
         let mut schemas = self.options.until.filter(|_| until.is_none()).map(SchemasUntil::new);
         let unreadable = |why: BatchError| CommandError::Failed(why.to_string());
@@ -65,6 +66,7 @@ impl<N: Network> Target<'_, N> {
                 }
             };
             self.host.report(Event::Advanced(segment.entry.bytes));
+            segment.batches = without_records_before(&segment, start).map_err(unreadable)?;
             if let Some(schemas) = &mut schemas {
                 segment.batches = schemas.filter(&segment).map_err(unreadable)?;
             }

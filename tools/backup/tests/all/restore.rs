@@ -1,4 +1,6 @@
-use flowstone_backup::restore::{SchemasUntil, cut, overrides_at, raised_limits, restored_configs};
+use flowstone_backup::restore::{
+    SchemasUntil, cut, overrides_at, raised_limits, restored_configs, without_records_before,
+};
 use flowstone_backup::{Compaction, Entry, Manifest, Partition, Segment, Topic};
 use flowstone_batch::{BatchBuilder, Limits, batches, records};
 use flowstone_types::{Offset, Timestamp};
@@ -18,6 +20,18 @@ fn a_restore_ends_before_the_first_later_record() {
     assert_eq!(restored(19), Some((vec![0, 1], 2)));
     assert_eq!(restored(20), Some((vec![0, 1, 2], 3)));
     assert_eq!(restored(50), None);
+}
+
+#[test]
+fn a_restore_begins_at_the_log_start_also_within_a_batch() {
+    let segment = Segment { entry: Entry::default(), batches: log(0..6).into() };
+    for start in 0..=6 {
+        let kept = without_records_before(&segment, start).unwrap();
+        let all = batches(&kept).map(|batch| kept.slice_ref(batch.unwrap().2));
+        let all = all.flat_map(|batch| records(&batch, &Limits::default()).unwrap());
+        let offsets: Vec<i64> = all.map(|record| record.unwrap().offset.0).collect();
+        assert_eq!(offsets, Vec::from_iter(start..6));
+    }
 }
 
 #[test]

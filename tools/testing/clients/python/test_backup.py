@@ -532,16 +532,25 @@ def test_a_restored_topic_has_no_reader_whom_the_original_refuses(admin, name, p
     do(admin, f"{restore} --yes")
 
 
-def test_a_restore_names_the_deleted_records_that_come_back(admin, name, place):
+@pytest.mark.parametrize(("start", "kept"), [(1, ["second", "third"]), (2, ["third"]), (3, [])])
+def test_deleted_records_come_back_only_on_request(admin, name, place, start, kept):
     do(admin, f"topics create {name} -p 1")
-    produce(admin, name, ["erased", "kept"])
+    produce(admin, name, ["first", "second"])
+    produce(admin, name, ["third"])
     do(admin, f"backup run {place} --once --topics {name}")
-    do(admin, f"topics trim {name} --before 1 --yes")
+    do(admin, f"topics trim {name} --before {start} --yes")
     do(admin, f"backup run {place} --once --topics {name}")
-    do(admin, f"topics delete {name} --yes")
-    rows = admin(f"backup restore {place} {name} --dry-run")
-    assert [(row["offsets"], row["needs_consent"]) for row in rows if row["effect"] == "revives"] == [(1, False)]
-    assert "revives" in admin.fails(f"backup restore {place} {name}", 0)
+    for chosen in ("--all", name):
+        delete(admin, name)
+        assert f"had deleted: 0 to {start - 1} of partition 0" in admin.fails(f"backup restore {place} {chosen}", 0)
+        assert values(admin, name) == kept
+        assert admin(f"topics describe {name}")[0]["partitions"][0]["end"] == 4
+    delete(admin, name)
+    for topic, option in ((name, "--with-deleted"), (f"{name}-copy", f"--as {name}-copy")):
+        rows = admin(f"backup restore {place} {name} {option} --dry-run")
+        assert [(row["offsets"], row["needs_consent"]) for row in rows if row["effect"] == "revives"] == [(start, False)]
+        assert "revives" in admin.fails(f"backup restore {place} {name} {option}", 0)
+        assert values(admin, topic) == ["first", "second", "third"]
 
 
 def test_a_cluster_without_topics_is_backed_up(new_broker, place):

@@ -20,6 +20,8 @@ SETTINGS = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.Stand
 IDENTITY = {"replication.policy.class": "org.apache.kafka.connect.mirror.IdentityReplicationPolicy"}
 COPY = {"mode": "copy", "b->a.enabled": "false", "emit.heartbeats.enabled": "false", "offset.storage.partitions": "1"}
 OWNER = "flowstone.registry.owner"
+AMOUNT = json.dumps({"id": 1, "schema": '"long"'})
+USER = json.dumps({"id": 1, "schema": '"string"'})
 
 
 class Site(Flowstone):
@@ -30,14 +32,14 @@ class Site(Flowstone):
     def has(self, topic: str) -> bool:
         return topic in self.cli.run("topics list").stdout.split()
 
-    def register(self, subject: str, *, deletes: bool = False, timestamp: int = 0) -> None:
+    def register(self, subject: str, *, value: str = "", deletes: bool = False, timestamp: int = 0) -> None:
         """Writes the record of a schema as another registry does, and then gives the topic to the broker's registry."""
         self.cli(f"configs set --topic _schemas {OWNER}=false" if self.has("_schemas") else "topics create _schemas -p 1 -c cleanup.policy=compact")
         key, errors = json.dumps({"keytype": "SCHEMA", "subject": subject, "version": 1, "magic": 1}), []
 
         def is_written() -> bool:
             producer = Producer({"bootstrap.servers": self.bootstrap})
-            producer.produce("_schemas", None if deletes else subject, key, timestamp=timestamp, on_delivery=lambda error, _: errors.append(error))
+            producer.produce("_schemas", None if deletes else value or subject, key, timestamp=timestamp, on_delivery=lambda error, _: errors.append(error))
             return producer.flush(HANG_SECONDS) == 0 and errors[-1] is None
 
         eventually(is_written)
@@ -128,7 +130,7 @@ def test_the_schemas_of_the_target_stay_as_they_are(sites: Sites, new_mirror: Ne
         assert [row["topic"] for row in mirror.status()] == ["orders"]
     mirror = catch_up(new_mirror({}))
     assert "is copied as a._schemas" in mirror.fails("plan --to b", 0)
-    assert "is copied as b._schemas, but a runs its own schema registry" in mirror.fails("plan --to a", 1)
+    assert "is copied as b._schemas" in mirror.fails("plan --to a", 0)
     assert (b.schemas(), b.schemas("a._schemas"), a.schemas("b._schemas")) == (["of-b"], ["of-a"], ["of-b"])
 
 
@@ -138,15 +140,48 @@ def test_a_target_with_its_own_registry_is_reported(sites: Sites, new_mirror: Ne
     a.cli("topics create orders")
     a.register("of-a")
     b.register("of-b")
-    mirror = new_mirror(keys | {"b->a.enabled": "false"})
-    mirror.start()
-    eventually(lambda: mirror.has_logged("copying orders"))
+    mirror = catch_up(new_mirror(keys | {"b->a.enabled": "false"}))
+    mirror.rows("plan")
+    a.register("orders-value")
+    produce(a, "orders", ["a flow that has begun goes on"])
+    catch_up(mirror)
     assert ("_schemas", "mirrored" if not keys else "refused") in [(row["topic"], row["state"]) for row in mirror.status()]
     for command in ("plan", "status"):
         assert "would decode copied records with wrong schemas" in mirror.fails(command, 1)
     new_mirror(keys | {"b->a.enabled": "false", "topics.exclude": "_schemas, __.*"}).rows("status")
     is_selected = "topics" not in keys
     assert "would decode copied records with wrong schemas" in mirror.fails("promote --all", 1 if is_selected else 0)
+
+
+@pytest.mark.parametrize("keys", [IDENTITY, IDENTITY | COPY])
+def test_a_new_flow_does_not_give_records_the_schemas_of_the_target(sites: Sites, new_mirror: NewMirror, keys: dict[str, str]) -> None:
+    (a, b), flow = sites, keys | {"b->a.enabled": "false", "topics": "orders"}
+    a.cli("topics create orders")
+    a.register("orders-value", value=AMOUNT)
+    b.register("users-value", value=USER)
+    for command, status in (("plan", 1), ("run", 2)):
+        assert "orders: b runs its own schema registry" in new_mirror(flow).fails(command, status)
+    assert not b.has("orders")
+    new_mirror(flow | {"topics.exclude": "_schemas"}).rows("plan")
+    b.register("users-value", deletes=True)
+    b.register("imported", value=AMOUNT)
+    produce(a, "orders", ["record"])
+    catch_up(new_mirror(flow)).rows("plan")
+
+
+def test_a_restore_asks_before_it_gives_records_the_schemas_of_the_target(sites: Sites, tmp_path: Path) -> None:
+    a, b = sites
+    for topic in ("orders", "logs"):
+        a.cli(f"topics create {topic}")
+    a.register("orders-value", value=AMOUNT)
+    b.register("users-value", value=USER)
+    a.cli(f"backup run {tmp_path} --once")
+    a.cli(f"backup restore {tmp_path} orders --as in-its-own-cluster")
+    b.cli(f"backup restore {tmp_path} logs")
+    for chosen in ("orders", "--all --skip-existing"):
+        assert "would misread these topics: orders" in b.cli.fails(f"backup restore {tmp_path} {chosen}", 1)
+    assert not b.has("orders")
+    b.cli(f"backup restore {tmp_path} orders --yes")
 
 
 def test_mode_copy_continues_its_own_copy_of_the_schemas(sites: Sites, new_mirror: NewMirror) -> None:

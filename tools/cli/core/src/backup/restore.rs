@@ -25,9 +25,9 @@ Examples:
 
 The target must be Flowstone, and must not have the topic, except from `flowstone tiered restore --read-only`.
 After a failure, the same command continues.
-Records that the source had deleted come back: the command prints their offsets, and does not ask.
+Records that the source had deleted come back only with --with-deleted or --as. The command prints their offsets.
 It asks if it would give a right that the cluster does not give now, if the backup could not read ACLs or
-groups, or if --until would give a compacted topic keys that it did not have.";
+groups, if the cluster's registry has other schemas, or if --until would give a compacted topic keys that it did not have.";
 
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
@@ -49,6 +49,9 @@ pub struct Restore {
     /// End each partition before its first record with a later timestamp, such as 2026-03-01T12:00Z
     #[arg(long, value_name = "TIME", value_parser = Time::parse)]
     until: Option<Time>,
+    /// Also restore the records that retention or `topics trim` had deleted in the source
+    #[arg(long)]
+    with_deleted: bool,
     /// The number of replicas [default: that of the source, at most the number of brokers]
     #[arg(short, long, value_name = "COUNT")]
     replication_factor: Option<i16>,
@@ -102,6 +105,7 @@ impl Restore {
             configs: self.config.iter().cloned().collect(),
             generation: self.generation,
             until: self.until.map(|time| time.ms),
+            with_deleted: self.with_deleted,
             replication_factor: self.replication_factor,
             no_groups: self.no_groups,
             no_acls: self.no_acls,
