@@ -42,6 +42,8 @@ external:
   loadBalancerSourceRanges: []
   # Allows the listener without scram.secret.
   allowAnonymous: false
+  # Allows a LoadBalancer or a NodePort without tls.secret.
+  allowPlaintext: false
 
 # Each broker serves the schema registry on port 8081, with the TLS and the users of the clients' listener.
 schemaRegistry:

@@ -35,6 +35,8 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- $external = dict }}
 {{- else if not (or .Values.scram.secret $external.allowAnonymous) }}
 {{- fail "Anybody who reaches the external listener could read and change the cluster. Set scram.secret, or external.allowAnonymous=true." }}
+{{- else if not (or .Values.tls.secret $external.allowPlaintext (eq $external.type "ClusterIP")) }}
+{{- fail "The external listener would carry records without TLS. Set tls.secret. If the network is trusted, set external.allowPlaintext=true." }}
 {{- else if not (or $hasOwnPorts (contains "{id}" $external.host)) }}
 {{- fail "Each broker needs an address of its own. Put {id} into external.host, or set external.type=NodePort." }}
 {{- else if and $hasOwnPorts (eq (int $external.port) 9094) }}

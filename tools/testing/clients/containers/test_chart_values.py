@@ -68,7 +68,7 @@ def test_the_chart_invents_no_cluster_id_and_renders_the_same_each_time():
 
 
 def test_only_a_change_of_the_nodes_restarts_them():
-    external = {"host": "k{id}", "allowAnonymous": True}
+    external = {"host": "k{id}", "allowAnonymous": True, "allowPlaintext": True}
     assert pod(render()) == pod(render(brokers={"replicas": 5})) == pod(render(maintenance=True))
     for change in [{"config": {"a": 1}}, {"config": {"a.password": "b"}}, {"external": external}, {"external": external | {"port": 443}}]:
         assert pod(render(**change)) != pod(render(external=external | {"port": 1}) if "external" in change else render())
@@ -106,7 +106,7 @@ def test_other_keys_win():
 
 
 def test_each_broker_has_an_external_address():
-    secured = {"scram": {"secret": "users"}}
+    secured = {"scram": {"secret": "users"}, "tls": {"secret": "tls"}}
     objects = render(**secured, external={"host": "k{id}.example.com", "annotations": {"dns": "k{id}.example.com"}})
     service = objects["Service-broker-2"]
     assert (service["spec"]["type"], service["metadata"]["annotations"]) == ("LoadBalancer", {"dns": "k2.example.com"})
@@ -116,6 +116,14 @@ def test_each_broker_has_an_external_address():
     assert "allowAnonymous" in template({"external": {"host": "k{id}"}}).stderr
     assert "address of its own" in template(secured | {"external": {"host": "k"}}).stderr
     assert "node port" in template(secured | {"external": {"host": "k", "type": "NodePort"}}).stderr
+
+
+@pytest.mark.parametrize("kind", ["LoadBalancer", "NodePort", "ClusterIP"])
+def test_records_leave_kubernetes_without_tls_only_on_request(kind):
+    scram, external = {"secret": "users"}, {"host": "k{id}", "type": kind, "port": 31090}
+    assert ("external.allowPlaintext" in template({"scram": scram, "external": external}).stderr) == (kind != "ClusterIP")
+    assert render(scram=scram, external=external | {"allowPlaintext": True})
+    assert render(scram=scram, external=external, tls={"secret": "tls"})
 
 
 def test_only_the_nodes_reach_the_controller_port():
@@ -306,7 +314,7 @@ def test_only_the_start_and_the_stop_of_a_pod_depend_on_the_isr():
 
 
 def test_values_that_no_pod_uses_need_no_check(seeing):
-    external = {"host": "k{id}", "allowAnonymous": True}
+    external = {"host": "k{id}", "allowAnonymous": True, "allowPlaintext": True}
     changed = render(seeing(render(external=external)), brokers={"storage": "40Gi"}, external=external | {"loadBalancerSourceRanges": ["10.0.0.0/8"]})
     assert hook_events(changed) == {"pre-rollback"}
     assert f"broker.revision={variables(changed)['FLOWSTONE_POD_REVISION']}" in config_maps(changed)
