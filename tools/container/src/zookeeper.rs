@@ -2,7 +2,8 @@
 //!
 //! One such broker runs as a cluster of its own. Its variables do not tell whether the file has a second one, but both would name
 //! the same ZooKeeper. So the first broker leaves its name in a znode, and a broker that finds another name there does not start.
-//! Without an answer, a broker starts with a warning: Kafka cannot run such a file, but users of one broker remove the service.
+//! Without an answer, a new broker starts only if the host name is unknown: users of one broker remove the service.
+//! A broker that has data starts with a warning.
 
 use crate::Settings;
 use crate::defaults::TO_KRAFT;
@@ -71,8 +72,13 @@ impl Broker {
         format!("{name}\n{}", random_cluster_id.unwrap_or_default())
     }
 
-    /// Fails if there is another broker. Returns a warning if that is not known.
-    pub fn judge(&self, entry: &str, answer: &Answer) -> Result<Option<String>, String> {
+    /// Fails if there is another broker, or if a new one cannot ask a ZooKeeper that exists. Returns a warning if it is not known.
+    pub fn judge(
+        &self,
+        entry: &str,
+        answer: &Answer,
+        has_data: bool,
+    ) -> Result<Option<String>, String> {
         let source = &self.source;
         let why = match answer {
             Answer::First(first) => {
@@ -87,6 +93,12 @@ impl Broker {
                 ));
             }
             Answer::NoSuchHost => "its host name is unknown",
+            Answer::Silent(why) if !has_data => {
+                return Err(format!(
+                    "{source}: ZooKeeper does not answer: {why}. Each new broker would become a cluster of its own. Start \
+                     ZooKeeper first. If this is the only broker, remove {source}. {TO_KRAFT}"
+                ));
+            }
             Answer::Silent(why) => why.as_str(),
         };
         Ok(Some(format!(
@@ -152,7 +164,7 @@ mod tests {
     fn starts_after(first: (&str, &str, Option<&str>), own: (&str, &str, Option<&str>)) -> bool {
         let answer = Answer::First(broker(first.0).entry(first.1, first.2));
         let own_broker = broker(own.0);
-        own_broker.judge(&own_broker.entry(own.1, own.2), &answer).is_ok()
+        own_broker.judge(&own_broker.entry(own.1, own.2), &answer, false).is_ok()
     }
 
     const ZERO: &str = "KAFKA_BROKER_ID=0";
@@ -177,12 +189,17 @@ mod tests {
     }
 
     #[test]
-    fn without_an_answer_a_broker_starts_with_a_warning() {
-        for answer in [Answer::NoSuchHost, Answer::Silent("connection refused".to_owned())] {
-            for own in [ONE, ZERO, AT_A] {
-                let warning = broker(own).judge("", &answer).unwrap().unwrap();
+    fn without_an_answer_a_broker_starts_if_it_has_data_or_there_is_no_zookeeper() {
+        let silent = || Answer::Silent("connection refused".to_owned());
+        for own in [ONE, ZERO, AT_A].map(broker) {
+            for (answer, has_data) in
+                [(Answer::NoSuchHost, false), (Answer::NoSuchHost, true), (silent(), true)]
+            {
+                let warning = own.judge("", &answer, has_data).unwrap().unwrap();
                 assert!(warning.contains("each broker is a cluster of its own"), "{warning}");
             }
+            let refusal = own.judge("", &silent(), false).unwrap_err();
+            assert!(refusal.contains("remove KAFKA_ZOOKEEPER_CONNECT"), "{refusal}");
         }
     }
 

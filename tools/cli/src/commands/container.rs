@@ -138,7 +138,7 @@ fn format_if_new(common: &Common, plan: &Plan, config: &Config) -> anyhow::Resul
         None => random::uuid()?.to_string(),
     };
     if let Some(broker) = &plan.zookeeper {
-        zookeeper::check_alone(broker, stated.is_none().then_some(id.as_str()))?;
+        zookeeper::check_alone(broker, stated.is_none().then_some(id.as_str()), known.is_some())?;
     }
     // The node itself reports a directory that cannot be read, and may serve without it.
     let is_new = |dir: &format::Directory| {

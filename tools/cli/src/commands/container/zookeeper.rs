@@ -22,8 +22,12 @@ const NAME_WAIT: Duration = Duration::from_secs(10);
 const START_WAIT: Duration = Duration::from_secs(40);
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// Fails if ZooKeeper knows another broker.
-pub fn check_alone(broker: &Broker, random_cluster_id: Option<&str>) -> Result<(), Failure> {
+/// Fails if the broker could become a second cluster.
+pub fn check_alone(
+    broker: &Broker,
+    random_cluster_id: Option<&str>,
+    has_data: bool,
+) -> Result<(), Failure> {
     let entry = broker.entry(&own_host_name(), random_cluster_id);
     let began = Instant::now();
     let mut has_told = false;
@@ -35,7 +39,7 @@ pub fn check_alone(broker: &Broker, random_cluster_id: Option<&str>) -> Result<(
             Answer::Silent(_) => START_WAIT,
         };
         if began.elapsed() >= wait {
-            let warning = broker.judge(&entry, &answer).map_err(Failure::Usage)?;
+            let warning = broker.judge(&entry, &answer, has_data).map_err(Failure::Usage)?;
             if let Some(warning) = warning {
                 eprintln!("flowstone: {warning}");
             }
