@@ -14,7 +14,7 @@ from folders import PACKAGING, REPO
 BUILD = Path(os.environ.get("FLOWSTONE_BUILD") or REPO / "target").resolve()
 FOLDER = BUILD / "test-packages"
 # The commit of each release.
-RELEASED = {"0.1.0": "743f2ae5", "0.2.0": "250488b8", "0.3.0": "ec4fdcb6", "0.4.0": "f67a984a"}
+RELEASED = {"0.1.0": "743f2ae5", "0.2.0": "250488b8", "0.3.0": "ec4fdcb6", "0.4.0": "f67a984a", "0.5.0": "c72c17ee"}
 AFTER_ALL_RELEASES = "99.0.0"
 
 

@@ -41,7 +41,7 @@ pub fn describe_state_as_defaults(resource: &ConfigResource, all: &mut Vec<Descr
     }
 }
 
-/// Leaves out the changes with which another client would delete a key. A broker of an older release may have shown it that key.
+/// Leaves out the changes with which another client would delete a key. A deletion could make a mirror topic writable.
 pub fn keep_state(changes: &mut Vec<ConfigChange>) {
     changes.retain(|it| !(it.op == ConfigOp::Delete && is_state_key(&it.key)));
 }

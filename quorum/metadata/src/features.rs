@@ -257,7 +257,7 @@ pub const MIRROR: &str = "flowstone.mirror";
 /// Flowstone's brokers list this if they serve share groups.
 pub const SHARE_GROUPS: &str = "flowstone.share.groups";
 
-/// Flowstone's brokers list this if they write dead-letter topics. Flowstone 0.1.0 accepts their `share.version`, but writes none.
+/// Flowstone's brokers list this if they write dead-letter topics.
 pub const DEAD_LETTERS: &str = "flowstone.dead.letters";
 
 /// Flowstone's brokers list this if they take the requests of the schema registry, and refuse other producers of its topic.
@@ -322,7 +322,7 @@ pub fn with_version(mut features: Vec<BrokerFeature>, version: &str) -> Vec<Brok
     features
 }
 
-/// The version in a registration. Flowstone 0.1.0 and Apache Kafka list none.
+/// The version in a registration. Apache Kafka lists none.
 pub fn version(registered: &[BrokerFeature]) -> Option<&str> {
     registered.iter().find_map(|it| it.name.strip_prefix(VERSION_PREFIX))
 }

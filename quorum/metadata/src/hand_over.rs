@@ -3,9 +3,9 @@
 //! It is a `NoOpRecord` with a tagged field, which Apache Kafka skips. It changes no image and is in no snapshot: it reaches the
 //! leaders in a [`Delta`](crate::Delta), and the controller repeats it until they answer.
 
+use crate::raw;
 use crate::record::MetadataRecord;
 use crate::records::NoOpRecord;
-use crate::{Image, Partition, raw};
 use alloc::vec;
 use alloc::vec::Vec;
 use flowstone_schema::extensions::HAND_OVER;
@@ -40,32 +40,8 @@ schema! {
 pub struct Request {
     /// The epoch of the leader that is asked.
     pub leader_epoch: LeaderEpoch,
-    /// The followers that the controller would elect, the best first. A controller of Flowstone 0.3.0 names none.
+    /// The followers that the controller would elect, the best first.
     pub successors: Vec<NodeId>,
-}
-
-impl Request {
-    /// The named successors, or else those that follow from the metadata. `shuts_down` is about the leader of `partition`.
-    pub fn possible_successors(
-        &self,
-        image: &Image,
-        partition: &Partition,
-        shuts_down: bool,
-    ) -> Vec<NodeId> {
-        if !self.successors.is_empty() {
-            return self.successors.clone();
-        }
-        let Partition { leader, adding, removing, .. } = partition;
-        let leaving = if adding.contains(leader) { adding } else { removing };
-        let mut replicas = partition.replicas.to_vec();
-        if shuts_down || leaving.contains(leader) || image.is_drained(*leader) {
-            replicas.retain(|it| it != leader);
-            replicas.sort_by_key(|it| (leaving.contains(it), image.is_drained(*it)));
-        } else {
-            replicas.truncate(1);
-        }
-        replicas
-    }
 }
 
 /// The records that ask the leaders of these partitions.

@@ -30,7 +30,7 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
         checks.push((
             "two racks",
             without.map(|it| format!("broker {}", it.id)).collect(),
-            "On these leaders, a slow link can shrink an ISR to one rack. Set flowstone.two.racks=true on all brokers. Apache Kafka and Flowstone 0.1.0 do not have the key.",
+            "On these leaders, a slow link can shrink an ISR to one rack. Set flowstone.two.racks=true on all brokers. Apache Kafka does not have the key.",
         ));
         let stopping = partitions(cluster, |topic, it| {
             let left_without =

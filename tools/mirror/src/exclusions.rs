@@ -61,12 +61,10 @@ impl<N: Network + Clone> Flow<N> {
         let config = &self.config;
         let topic = config.policy.exclusions();
         let last = match read_internal(target, &topic).await {
-            // The ACLs for an earlier release lack this topic, and must keep working.
             Err(error) if error.is(ErrorCode::TopicAuthorizationFailed) => {
-                self.warn(format_args!(
-                    "this process could copy topics that another file has excluded. Allow it Read on {topic} in the target: {error}"
-                ));
-                None
+                return Err(Error::Invalid(format!(
+                    "the mirror cannot tell which topics another file has excluded. Allow it Read on {topic} in the target"
+                )));
             }
             all => all?.remove(config.group.as_bytes()),
         };

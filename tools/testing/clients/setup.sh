@@ -395,7 +395,7 @@ bring_released() {
   local commit work=$build/released/work
   # Their packages need a build id, which not every C compiler adds. A newer Rust warns of their code.
   local -x RUSTFLAGS="-Clink-arg=-Wl,--build-id=sha1 --cap-lints=allow"
-  for commit in 6ee4abb 743f2ae5 250488b8 ec4fdcb6 f67a984a; do
+  for commit in 743f2ae5 250488b8 ec4fdcb6 f67a984a c72c17ee; do
     [ -d "$build/released/$commit" ] && continue
     say "the programs of commit $commit into $build/released (5 minutes, once)"
     rm -rf "$work/source"

@@ -106,11 +106,7 @@ fn all_nodes(image: &Image) -> Nodes {
         let broker = image.brokers.get(&id);
         let registered = broker.map_or_else(|| &image.controllers[&id].features, |it| &it.features);
         let version = features::version(registered);
-        let software = version.unwrap_or(match broker {
-            Some(_) if features::is_flowstone(registered) => "0.1.0",
-            Some(_) => "Apache Kafka",
-            None => "0.1.0 or Apache Kafka",
-        });
+        let software = version.unwrap_or("Apache Kafka");
         // The broker reports a new cordon with its next heartbeat, and also one that is in its file.
         let configured = image.config(&ConfigResource::broker(id), "cordoned.log.dirs");
         let reported = broker.and_then(|it| it.cordoned_log_dirs.as_deref()).unwrap_or_default();

@@ -27,7 +27,7 @@ pub fn begin(shard: &Shard, image: &Image, delta: &Delta) {
         } else {
             Afterwards::Follows
         };
-        let successors = asked.possible_successors(image, told, shuts_down);
+        let successors = asked.successors.clone();
         partition
             .hand_over_leadership(asked.leader_epoch, HandOverRequest { successors, afterwards });
     }

@@ -19,39 +19,6 @@ const PARTS: [&str; 5] =
 /// In the same way, the first of these also names the second.
 const SECURITY: &str = "flowstone_security";
 const SECURITY_SETTINGS: &str = "flowstone_security_settings";
-/// Further names below `flowstone_broker`, which configurations use, and the module that each name stands for.
-const ALIASES: &[(&str, &str)] = &[
-    ("address_limits", "flowstone_broker::network::address_limits"),
-    ("audit::topic", "flowstone_broker::daemon::audit_topic"),
-    ("auto_create", "flowstone_broker::cluster::auto_create"),
-    ("connection", "flowstone_broker::network::connection"),
-    ("connection_watch", "flowstone_broker::network::connection_watch"),
-    ("controller_requests", "flowstone_broker::cluster::controller_rpcs"),
-    ("disks", "flowstone_broker::daemon::log_dirs"),
-    ("forward", "flowstone_broker::cluster::forward"),
-    ("group_log", "flowstone_broker::coordinator::group_log"),
-    ("groups", "flowstone_broker::coordinator::groups"),
-    ("groups", "flowstone_broker::coordinator::runtime"),
-    ("http", "flowstone_broker::metrics::http"),
-    ("image_changes", "flowstone_broker::cluster::image_changes"),
-    ("joining", "flowstone_broker::cluster::membership_task"),
-    ("listener", "flowstone_broker::network::listener"),
-    ("notify", "flowstone_broker::daemon::systemd"),
-    ("replica_dirs", "flowstone_broker::cluster::replica_dirs"),
-    ("start", "flowstone_broker::daemon::start"),
-    ("tls::renewal", "flowstone_broker::network::tls_renewal"),
-    ("transactions::markers", "flowstone_broker::coordinator::markers"),
-];
-/// Further names that configurations use, and the module that has that code. The modules within it count too.
-const SYNONYMS: &[(&str, &str)] = &[
-    ("flowstone_shard::api", "flowstone_shard::handlers"),
-    ("flowstone_shard::cluster::peers", "flowstone_broker::cluster::peers"),
-    ("flowstone_shard::coordinator", "flowstone_broker::coordinator"),
-    ("flowstone_shard::metrics", "flowstone_shard::counters"),
-    ("flowstone_shard::network", "flowstone_shard::connections"),
-    ("flowstone_shard::share", "flowstone_broker::share"),
-    ("flowstone_shard::transactions", "flowstone_broker::transactions"),
-];
 
 /// Changes the filter of this process. The simulator has none.
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
@@ -121,23 +88,8 @@ fn other_modules(name: &str) -> Vec<String> {
             .into_iter()
             .collect();
     }
-    let Some(path) = name.strip_prefix(BROKER) else { return synonyms(name).collect() };
-    let in_parts = PARTS.iter().map(|part| format!("{part}{path}")).filter(|name| exists(name));
-    // tracing takes a name as a prefix of the text, so `connection` also names `connection_watch`.
-    let is_named =
-        |alias: &str| path.strip_prefix("::").is_some_and(|path| alias.starts_with(path));
-    let aliased = ALIASES.iter().filter(|(alias, _)| is_named(alias));
-    let in_shard = format!("flowstone_shard{path}");
-    let renamed = synonyms(&in_shard).filter(|_| !path.is_empty());
-    in_parts.chain(renamed).chain(aliased.map(|(_, module)| (*module).to_owned())).collect()
-}
-
-/// The modules of [`SYNONYMS`] that `name` stands for.
-fn synonyms(name: &str) -> impl Iterator<Item = String> {
-    SYNONYMS.iter().filter_map(move |(synonym, module)| match name.strip_prefix(synonym) {
-        Some(path) => Some(format!("{module}{path}")).filter(|module| exists(module)),
-        None => synonym.starts_with(name).then(|| (*module).to_owned()),
-    })
+    let Some(path) = name.strip_prefix(BROKER) else { return Vec::new() };
+    PARTS.iter().map(|part| format!("{part}{path}")).filter(|name| exists(name)).collect()
 }
 
 #[cfg(test)]
@@ -157,14 +109,6 @@ mod tests {
     }
 
     #[test]
-    fn every_alias_sets_the_level_of_a_module() {
-        for (alias, module) in ALIASES {
-            assert!(debugs(&format!("{BROKER}::{alias}=debug"), module), "{alias}");
-            assert!(!debugs(&format!("debug,{BROKER}::{alias}=info"), module), "{alias}");
-        }
-    }
-
-    #[test]
     fn the_brokers_name_covers_its_parts() {
         let fetcher = "flowstone_replicas::replication::fetcher";
         for (filter, module, want) in [
@@ -179,13 +123,7 @@ mod tests {
                 "flowstone_security_settings::tls::stored",
                 true,
             ),
-            ("flowstone_shard=debug", "flowstone_broker::coordinator::groups", true),
-            ("flowstone_shard::coordinator::log=debug", "flowstone_broker::coordinator::log", true),
-            ("flowstone_shard::network=debug", "flowstone_shard::connections::client", true),
-            ("flowstone_broker::metrics=debug", "flowstone_shard::counters::symptoms", true),
-            ("flowstone_shard::cluster=debug", "flowstone_broker::cluster::peers", true),
-            ("flowstone_shard::cluster=debug", "flowstone_broker::cluster::forward", false),
-            ("flowstone_broker::tls=debug", "flowstone_broker::network::tls_renewal", true),
+            ("flowstone_shard=debug", "flowstone_broker::coordinator::groups", false),
             ("flowstone_broker::replication::fetcher=info,flowstone_broker=debug", fetcher, false),
             ("flowstone_broker=debug,flowstone_replicas=info", fetcher, false),
             (

@@ -28,8 +28,8 @@ pub fn versions<R: Request>() -> RangeInclusive<i16> {
         // Later versions have topic ids in place of names.
         Some(Api::OffsetCommit | Api::OffsetFetch) => 9,
         Some(Api::TxnOffsetCommit) => 5,
-        // Flowstone 0.1.0 leaves its own tagged fields out of DescribeLogDirs 5. Before Kafka 4.4, ApiVersions 5 costs a round trip.
-        Some(Api::DescribeLogDirs | Api::ApiVersions) => 4,
+        // Before Kafka 4.4, ApiVersions 5 costs a round trip.
+        Some(Api::ApiVersions) => 4,
         _ => R::VERSION_MAX,
     };
     R::VERSION_MIN..=highest

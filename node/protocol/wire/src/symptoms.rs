@@ -1,4 +1,4 @@
-//! Recent trouble that Kafka's APIs do not show. DescribeLogDirs carries it in one more tagged field, in versions 2 to 4, so it
+//! Recent trouble that Kafka's APIs do not show. DescribeLogDirs carries it in one more tagged field, from version 2 on, so it
 //! needs Describe on the cluster. A broker that does not know the field answers without it.
 
 use flowstone_schema::extensions::SYMPTOMS;

@@ -1,4 +1,4 @@
-//! The state of a broker's tiered storage. DescribeLogDirs carries it in one more tagged field, in versions 2 to 4, so it needs
+//! The state of a broker's tiered storage. DescribeLogDirs carries it in one more tagged field, from version 2 on, so it needs
 //! Describe on the cluster. A broker without a store answers without the field.
 //!
 //! CreateTopics carries the request of `flowstone tiered restore` in such a field. The request has 0 partitions, so a controller

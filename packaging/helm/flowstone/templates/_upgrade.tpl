@@ -25,21 +25,8 @@
 {{- if and (eq .type "Ready") (eq .status "True") }}{{ $hasReadyPod = true }}{{ end }}
 {{- end }}
 {{- end }}
-{{- /* The hook cannot tell a stopped cluster of the chart 0.2.0 from a new installation. */}}
-{{- if not (or $hasReadyPod $config) }}
-{{- fail (print "No remaining broker is ready, so nobody can tell where the replicas are. " $advice) }}
-{{- else if and (dig "status" "readyReplicas" 0 $set) (not $hasReadyPod) }}
+{{- if and (dig "status" "readyReplicas" 0 $set) (not $hasReadyPod) }}
 {{- fail (print "The upgrade would remove all brokers that are ready. " $advice) }}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{/* Is empty unless pods of the chart 0.2.0 may still exist. */}}
-{{- define "flowstone.mayHaveOldPods" -}}
-{{- range list "-broker" "-controller" }}
-{{- with include "flowstone.lookup" (list $ "apps/v1" "StatefulSet" .) | fromJson }}
-{{- $isRolling := ne (dig "status" "currentRevision" "" .) (dig "status" "updateRevision" "" .) }}
-{{- if or $isRolling (not (dig "metadata" "annotations" "checksum/pods" "" .)) }}true{{ end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -1,13 +1,10 @@
 {{- $name := include "flowstone.name" . }}
 {{- $installed := (include "flowstone.lookup" (list . "v1" "ConfigMap" "-config") | fromJson).data }}
-{{- /* The chart 0.2.0 has a ConfigMap with another name. */}}
-{{- $old := (include "flowstone.lookup" (list . "v1" "ConfigMap" "") | fromJson).data | default dict }}
-{{- $old = ternary $old dict (hasKey $old "voters") }}
 {{- /* Only `helm upgrade` sees the installed ConfigMap. Otherwise the hook and the pods find these changes. */}}
 {{- if and $installed (ne (int $installed.controllers) (int .Values.controllers.replicas)) }}
 {{- fail (printf "The controllers of a cluster cannot change. Keep controllers.replicas=%s." $installed.controllers) }}
 {{- end }}
-{{- with ($installed | default $old).protocol }}
+{{- with ($installed | default dict).protocol }}
 {{- $isLess := or (and (hasPrefix "SASL_" .) (not $.Values.scram.secret)) (and (hasSuffix "SSL" .) (not $.Values.tls.secret)) }}
 {{- if and (ne . (include "flowstone.protocol" $)) (not $.Values.maintenance) }}
 {{- fail "TLS and SCRAM cannot be turned on or off in a rolling update: the first pod could not reach the others. Follow docs/kubernetes.md." }}
@@ -18,13 +15,3 @@
 {{- end }}
 {{- end }}
 {{- include "flowstone.configObjects" (list . (print $name "-config") dict) }}
-{{- if and $old (include "flowstone.mayHaveOldPods" .) }}
----
-# Pods that are not yet replaced mount it again after a reboot of their host. The next upgrade deletes it.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $name }}
-  labels: {{ include "flowstone.labels" (list .) }}
-data: {{ toJson $old }}
-{{- end }}

@@ -6,7 +6,7 @@ use flowstone_controller::{
     Decision, Effect, ElectionType, ErrorKind, HandOver, Heartbeat, HeartbeatAnswer, IsrAlteration,
 };
 use flowstone_metadata::records::{ConfigRecord, PartitionChangeRecord, RegisterBrokerRecord};
-use flowstone_metadata::{Image, MetadataRecord, features, hand_over};
+use flowstone_metadata::{Image, MetadataRecord, features};
 use flowstone_types::{NodeId, Offset, Uuid};
 use std::time::Duration;
 
@@ -135,20 +135,15 @@ fn each_move_waits_for_the_leader() {
 }
 
 #[test]
-fn the_leader_learns_its_possible_successors_also_from_a_controller_that_names_none() {
-    let successors = |begin: fn(&mut Cluster), shuts_down| {
-        let (mut cluster, t) = imbalanced();
+fn the_leader_learns_its_possible_successors() {
+    let successors = |begin: fn(&mut Cluster)| {
+        let (mut cluster, _) = imbalanced();
         begin(&mut cluster);
-        let named = cluster.hand_overs.pop().unwrap();
-        let unnamed = hand_over::Request { successors: Vec::new(), ..named };
-        let image = cluster.controller.image();
-        let partition = cluster.partition(t, 0);
-        assert_eq!(unnamed.possible_successors(image, &partition, shuts_down), named.successors);
-        named.successors
+        cluster.hand_overs.pop().unwrap().successors
     };
     let expected: [&[i32]; 4] = [&[1], &[1], &[1, 3], &[1, 3]];
-    assert_eq!(MOVES.map(|begin| successors(begin, false)), expected.map(nodes));
-    assert_eq!(successors(|it| assert!(!shut_down(it, 2).is_fenced), true), nodes(&[1, 3]));
+    assert_eq!(MOVES.map(successors), expected.map(nodes));
+    assert_eq!(successors(|it| assert!(!shut_down(it, 2).is_fenced)), nodes(&[1, 3]));
 }
 
 #[test]

@@ -169,9 +169,6 @@ impl Fields {
     fn end(self, expected: &str) -> Result<(), String> {
         match self.0.keys().next().map(String::as_str) {
             None => Ok(()),
-            Some("lossy") => Err("it is marked \"lossy\": an older release wrote it and replaced \
-                bytes of the record; consume the record again"
-                .to_owned()),
             Some(name) => Err(format!(
                 "{name:?} is not a field of a record: expected {expected}. To store whole lines as values, \
                  leave out -f json"
@@ -293,7 +290,6 @@ mod tests {
             (r#"{"value":"v","headers":[{"name":"h","name_base64":"aA=="}]}"#, "both name and"),
             (r#"{"value":"v","value_base64":"dg=="}"#, "both value and value_base64"),
             (r#"{"value_base64":"d"}"#, "not base64"),
-            (r#"{"value":"tw\ufffd","lossy":true}"#, "consume the record again"),
         ] {
             let error = read(line.as_bytes(), 0).expect_err(line);
             assert!(error.contains(why), "{line}: {error}");

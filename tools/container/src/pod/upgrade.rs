@@ -31,7 +31,7 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    /// `installed` is `None` before the installation, and with the chart 0.2.0. `exists` tells whether a broker's pod answers.
+    /// `installed` is `None` before the installation. `exists` tells whether a broker's pod answers.
     pub fn new(installed: Option<&Layout>, wanted: &Layout, exists: impl Fn(i32) -> bool) -> Self {
         let before = installed.unwrap_or(wanted);
         let mut end = before.brokers().end.max(wanted.brokers().end);

@@ -9,11 +9,11 @@ import pytest
 from harness.certificates import Authority
 from harness.kubelet import Kubelet
 from harness.kubernetes import SUBNET, api_server
-from harness.places import RELEASED, REPO
+from harness.places import RELEASED, RELEASES, REPO, ROLLS_FROM
 from harness.until import until
 
 CHART = REPO / "packaging/helm/flowstone"
-VERSION_0_2_0 = "250488b8"
+LAST_RELEASE = RELEASES[ROLLS_FROM].name
 SECURED = "tls.secret=tls,scram.secret=users"
 # The Prometheus operator's type, without its schema.
 SERVICE_MONITOR = """
@@ -441,18 +441,18 @@ def test_a_secured_cluster_renews_its_certificate_and_keeps_its_security(release
 
 
 @pytest.mark.whole
-@pytest.mark.skipif(not (RELEASED / VERSION_0_2_0).exists(), reason="needs `setup.sh released`")
+@pytest.mark.skipif(not (RELEASED / LAST_RELEASE).exists(), reason="needs `setup.sh released`")
 @pytest.mark.parametrize(
     ("settings", "voters"),
-    [(SECURED, [0, 1, 2]), ("brokers.replicas=4", [0, 1, 2, 3]), ("controllers.replicas=3", [1000, 1001, 1002])],
+    [(SECURED, [0, 1, 2]), ("brokers.replicas=4", [0, 1, 2]), ("controllers.replicas=3", [1000, 1001, 1002])],
     ids=["secured", "four", "dedicated"],
 )
-def test_an_installation_of_0_2_0_is_upgraded_under_load(release, tmp_path, settings, voters):
-    archive = subprocess.check_output(["git", "-C", REPO, "archive", f"{VERSION_0_2_0}:packaging/helm"])
+def test_an_installation_of_the_last_release_is_upgraded_under_load(release, tmp_path, settings, voters):
+    archive = subprocess.check_output(["git", "-C", REPO, "archive", f"{LAST_RELEASE}:packaging/helm"])
     subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
     if settings == SECURED:
         release.secure()
-    release.upgrade(rf"{settings},image=flowstone:{VERSION_0_2_0},config.log\.retention\.bytes=10737418240", chart=tmp_path / "flowstone")
+    release.upgrade(rf"{settings},image=flowstone:{LAST_RELEASE},config.log\.retention\.bytes=10737418240", chart=tmp_path / "flowstone")
     release.wait_until_rolled_out()
     cluster_id, old = release.cluster_id(), list(release.kubelet.pods.values())
     release.flowstone("topics create orders -p 6")

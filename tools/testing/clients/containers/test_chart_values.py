@@ -253,17 +253,6 @@ def test_scram_is_turned_on_only_after_its_users_exist(seeing):
     assert render(seeing(render(chart, scram=scram | {"usersExist": True}, maintenance=True)), scram=scram)
 
 
-def test_the_config_map_of_0_2_0_stays_until_its_pods_are_replaced(seeing):
-    old = {"ConfigMap": {"data": {"voters": "0@a:9093", "protocol": "PLAINTEXT", "server.properties": "a=b\n"}}}
-    chart = seeing(old | {"StatefulSet-broker": {"spec": {"replicas": 3}}})
-    assert "flowstone users set" in template({"scram": {"secret": "users"}, "maintenance": True}, chart).stderr
-    installed = render(chart)
-    assert installed["ConfigMap"]["data"] == old["ConfigMap"]["data"]
-    for current, is_kept in [("old", True), ("new", False)]:
-        installed["StatefulSet-broker"]["status"] = {"currentRevision": current, "updateRevision": "new"}
-        assert ("ConfigMap" in render(seeing(installed))) == is_kept
-
-
 def test_the_hook_starts_without_the_objects_of_the_same_sync():
     own = {"name": "own"}
     objects = render(
@@ -325,10 +314,6 @@ def test_a_maintenance_turns_security_off_only_with_a_confirmation(seeing, kept)
     chart, values = seeing(render(tls={"secret": "a"}, scram={"secret": "a"})), {kept: {"secret": "a"}, "maintenance": True}
     assert "allowLessSecurity" in template(values, chart).stderr
     assert "allow.less.security=true" in config_maps(render(chart, **values, allowLessSecurity=True))
-
-
-def test_a_stopped_cluster_of_0_2_0_does_not_shrink(seeing):
-    assert "Keep brokers.replicas=4" in template({}, seeing({"StatefulSet-broker": {"spec": {"replicas": 4}}})).stderr
 
 
 def test_a_network_policy_admits_the_voters_outside():

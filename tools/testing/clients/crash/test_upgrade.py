@@ -1,4 +1,4 @@
-"""A cluster of early 0.1.0 is upgraded node by node while clients produce, consume and commit. `setup.sh released` builds that release."""
+"""A cluster of the last release is upgraded node by node while clients produce, consume and commit. `setup.sh released` builds that release."""
 
 import contextlib
 import time
@@ -10,11 +10,11 @@ from harness.broker import Kafka, chosen
 from harness.cluster import SCRAM, Cluster, Security
 from harness.command import Command
 from harness.load import Load
-from harness.places import FLOWSTONED, RELEASED
+from harness.places import FLOWSTONED, RELEASES, ROLLS_FROM
 from harness.until import until
 
 TOPIC, PARTITIONS = "orders", 3
-OLD = RELEASED / "6ee4abb" / "flowstoned"
+OLD = RELEASES[ROLLS_FROM] / "flowstoned"
 
 
 @pytest.fixture
@@ -95,10 +95,6 @@ def test_each_node_is_upgraded_while_clients_continue(cluster, first, security):
     nodes = [*cluster.controllers, *cluster.brokers] if first == "controllers" else [*cluster.brokers, *cluster.controllers]
     for node in nodes:
         load.wait_for_acks()
-        if node is cluster.brokers[-1]:
-            assert not creates_a_compacted_topic(cluster), "one broker cannot compact yet"
-            assert not commits_a_transaction(cluster, 5), "one broker takes no markers yet"
-            assert not joins_a_share_group(cluster, 5), "one broker has no share groups yet"
         assert node.stop() == 0
         node.daemon = FLOWSTONED
         node.start()

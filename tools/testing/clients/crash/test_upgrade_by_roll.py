@@ -1,4 +1,4 @@
-"""`cluster roll` upgrades a loaded cluster of each release, and takes one node back. `setup.sh released` builds the releases."""
+"""`cluster roll` upgrades a loaded cluster of the last release, and takes one node back. `setup.sh released` builds the releases."""
 
 from collections import Counter
 from contextlib import ExitStack
@@ -13,7 +13,7 @@ from harness.cluster import LOGIN_MODULE, SCRAM, Cluster
 from harness.command import PATIENT, Command
 from harness.console import console, get
 from harness.load import Load
-from harness.places import FLOWSTONED, RELEASES, free_port
+from harness.places import FLOWSTONED, RELEASES, ROLLS_FROM, free_port
 from harness.repeat import Repeat
 from harness.roll import restart, roll
 from harness.tiered import MIB, Directory, History
@@ -109,19 +109,14 @@ class Jobs:
 
 
 @pytest.fixture
-def has_tiering(old):
-    return old != "0.1.0"
-
-
-@pytest.fixture
 def scram_addresses():
     """A second listener of each broker, for the mirror."""
     return [f"127.0.0.1:{free_port()}" for _ in range(3)]
 
 
 @pytest.fixture
-def cluster(run_folder, old, has_tiering, scram_addresses):
-    store = Directory(run_folder / f"upgrade-store-{old}").settings if has_tiering else {}
+def cluster(run_folder, old, scram_addresses):
+    store = Directory(run_folder / f"upgrade-store-{old}").settings
     cluster = Cluster(run_folder / f"upgrade-by-roll-{old}", settings=SETTINGS | store, daemon=RELEASES[old] / "flowstoned")
     for node, address in zip(cluster.brokers, scram_addresses, strict=True):
         text = node.properties.read_text().replace("\nlisteners=", f"\nlisteners=USERS://{address},").replace(".map=", ".map=USERS:SASL_PLAINTEXT,")
@@ -164,18 +159,17 @@ def mirror(scram_addresses, target):
 @pytest.mark.whole
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(chosen() is Kafka, reason="upgrades Flowstone")
-@pytest.mark.parametrize("old", RELEASES)
-def test_an_upgrade_and_a_rollback_lose_nothing(cluster, target, mirror, old, has_tiering):
+@pytest.mark.parametrize("old", [ROLLS_FROM])
+def test_an_upgrade_and_a_rollback_lose_nothing(cluster, target, mirror, old):
     def wait_for_all_clients():
         orders.wait_for_acks()
         for load in loads:
             load.wait_for_step()
         jobs.wait_for_delivery()
-        if tiered:
-            # Each mix of versions uploads segments, and reads those of the mixes before it.
-            tiered.write(2 * PARTITIONS * MIB)
-            tiered.wait_until_tiered()
-            tiered.check()
+        # Each mix of versions uploads segments, and reads those of the mixes before it.
+        tiered.write(2 * PARTITIONS * MIB)
+        tiered.wait_until_tiered()
+        tiered.check()
 
     def install(daemon, options=""):
         def replace(number):
@@ -200,9 +194,8 @@ def test_an_upgrade_and_a_rollback_lose_nothing(cluster, target, mirror, old, ha
     flowstone("topics create stock --replica-assignment 4:5:6 -c cleanup.policy=compact -c max.compaction.lag.ms=2000")
     flowstone("configs set --group workers share.auto.offset.reset=earliest")
     orders, payments, stock, jobs = Load(cluster.bootstrap, "orders", PARTITIONS), Payments(cluster), Stock(cluster), Jobs(cluster)
-    tiered = History(cluster.bootstrap, "history", PARTITIONS) if has_tiering else None
-    if tiered:
-        tiered.write(PARTITIONS * MIB)
+    tiered = History(cluster.bootstrap, "history", PARTITIONS)
+    tiered.write(PARTITIONS * MIB)
     orders.start()
     mirror.start(program=RELEASES[old] / "flowstone")
     with jobs.consumer, Repeat(jobs.work):

@@ -18,7 +18,10 @@ FLOWSTONED = Path(os.environ.get("FLOWSTONED") or BUILD / "release" / "flowstone
 FLOWSTONE = FLOWSTONED.with_name("flowstone")
 # The programs of earlier releases, in a folder for each commit.
 RELEASED = Path(os.environ.get("FLOWSTONE_RELEASED") or BUILD / "released")
-RELEASES = {"0.1.0": RELEASED / "743f2ae5", "0.2.0": RELEASED / "250488b8", "0.3.0": RELEASED / "ec4fdcb6", "0.4.0": RELEASED / "f67a984a"}
+COMMITS = {"0.1.0": "743f2ae5", "0.2.0": "250488b8", "0.3.0": "ec4fdcb6", "0.4.0": "f67a984a", "0.5.0": "c72c17ee"}
+RELEASES = {version: RELEASED / commit for version, commit in COMMITS.items()}
+# A rolling upgrade starts from this release.
+ROLLS_FROM = "0.5.0"
 # Whether these programs are the FIPS build (fips.py).
 IS_FIPS = bool(os.environ.get("FIPS"))
 

@@ -506,14 +506,14 @@ def test_a_plan_names_the_rights_that_the_target_refuses(with_acls: list[brokers
     assert [row["state"] for row in mirror.rows("plan", 1)] == ["refused"]
 
 
-def test_exclusions_that_cannot_be_read_are_a_warning(with_acls: list[brokers.Broker], name: str) -> None:
+def test_exclusions_that_cannot_be_read_fail_the_plan(with_acls: list[brokers.Broker], name: str) -> None:
     a, b = (Command(node.bootstrap, *PATIENT) for node in with_acls)
     # The separator keeps the ACL away from the other tests.
     mirror = mirror_with_acls(with_acls, name, "exact", {"replication.policy.separator": "_"})
     a(f"topics create {name}")
     b("acls add --principal User:other --operation All --topic mm2-exclusions_internal")
     eventually(lambda: "Allow it Read on mm2-exclusions_internal" in mirror.cli.run(f"plan -c {mirror.file}").stderr)
-    eventually(lambda: [row["state"] for row in mirror.rows("plan")] == ["new"])
+    mirror.fails("plan", 1)
 
 
 def test_a_named_topic_that_the_source_hides_is_reported(with_acls: list[brokers.Broker], name: str) -> None:

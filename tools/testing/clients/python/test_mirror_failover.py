@@ -136,10 +136,10 @@ def allow_all(sites: Sites, name: str) -> None:
         site.cli(f"acls add --principal User:ANONYMOUS --operation All --topic {name}- --prefixed")
 
 
-def fail_back(mirror: Mirror, option: str = "") -> str:
+def fail_back(mirror: Mirror) -> str:
     """Returns what the three commands print."""
     said = mirror.fails("return --to a --all", 0)
-    return said + catch_up(mirror).fails(f"promote --to a --all {option}", 0) + mirror.fails("return --to b --all", 0)
+    return said + catch_up(mirror).fails("promote --to a --all", 0) + mirror.fails("return --to b --all", 0)
 
 
 def test_every_copy_follows_after_a_failback(sites: Sites, new_mirror: NewMirror, name: str) -> None:
@@ -147,9 +147,9 @@ def test_every_copy_follows_after_a_failback(sites: Sites, new_mirror: NewMirror
     allow_all(sites, name)
     a.cli(f"topics create {old} -c retention.ms=86400000")
     mirror = catch_up(new_mirror(IDENTITY))
-    assert "original" not in mirror.fails("promote --to b --all --original", 0)
+    assert "original" not in mirror.fails("promote --to b --all", 0)
     b.cli(f"topics create {new} -c retention.ms=86400000")
-    fail_back(mirror, "--original")
+    fail_back(mirror)
     for topic in (old, new):
         a.cli(f"acls add --principal User:intern --operation Read --topic {topic}")
         a.cli(f"acls add --principal User:former --operation Read --deny --topic {topic}")

@@ -157,8 +157,7 @@ fn run(common: &Common, id: i32) -> anyhow::Result<()> {
                 if !layout.is_maintenance || start.former_protocols.is_some() {
                     reachable::check_certificates(&layout, id, &config)?;
                 }
-                // A volume of the chart 0.2.0 has no record of its protocols.
-                if start.former_protocols.is_some() || (before.is_none() && layout.is_maintenance) {
+                if start.former_protocols.is_some() {
                     users::check(&plan, Path::new(SERVER_FILE))?;
                 }
                 if matches!(volume, Volume::Founding(_)) && !layout.is_maintenance {

@@ -96,7 +96,7 @@ impl Drain {
             state.activate(id, serves);
         } else if !by_state && !self.replicas {
             eprintln!(
-                "flowstone: a controller runs Apache Kafka or Flowstone 0.1.0. So broker {id} is cordoned, and the order of replicas changes. --undo does not restore that order"
+                "flowstone: a controller runs Apache Kafka. So broker {id} is cordoned, and the order of replicas changes. --undo does not restore that order"
             );
         }
         let plan = self.plan(&state, by_state)?;

@@ -1,6 +1,6 @@
 //! The evidence that a node has a new process: the one that is restarted must have one, and no other may.
 //!
-//! A Flowstone broker tells the incarnation id of each node. Apache Kafka and Flowstone 0.1.0 tell none. There, the evidence is
+//! A Flowstone broker tells the incarnation id of each node. Apache Kafka tells none. There, the evidence is
 //! a listener that has ended a connection, and accepts connections again.
 
 use std::collections::{BTreeMap, BTreeSet};

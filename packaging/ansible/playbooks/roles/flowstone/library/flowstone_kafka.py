@@ -50,7 +50,7 @@ def check(asked: dict[str, Any]) -> dict[str, Any]:
 
     done = run("migration", "check", "-c", "/dev/stdin")
     if not done.stdout:
-        raise RefusalError(f"`flowstone migration check` has failed. It needs a newer Flowstone than 0.4.0. {host.complaint(done)}")
+        raise RefusalError(f"`flowstone migration check` has failed. {host.complaint(done)}")
     findings = json.loads(done.stdout.replace("/dev/stdin", asked["file"]))
     lines = [f"{it['state']}, {it['check']}: {it['found'].rstrip('.')}. {it['advice']}".strip() for it in findings]
     quorum = run("--node-config", "/dev/stdin", "cluster", "quorum")

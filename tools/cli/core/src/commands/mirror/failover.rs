@@ -42,9 +42,6 @@ pub struct Promote {
     /// For a drill: leave the source's topics writable, and wait only for the records that they have now
     #[arg(long)]
     keep_source_writable: bool,
-    /// Has no effect. It is accepted for the scripts of 0.2.0 and 0.3.0
-    #[arg(long, hide = true)]
-    original: bool,
     /// How long to wait for a lag of 0
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = units::duration)]
     wait: Duration,

@@ -54,7 +54,7 @@ async fn apply_to(site: &Site, topic: &str) -> Option<()> {
         own.filter_map(|it| Some((it.name.to_string(), it.value.as_ref()?.to_string()))).collect();
     assert!(!own.keys().any(|it| is_unknown(it)), "Honest: a tool finds drift in {topic}: {own:?}");
     if random_u64().is_multiple_of(2) {
-        // Strimzi does this after it has asked a broker of an older release.
+        // A tool may also delete the keys that it is shown as defaults.
         for config in found.configs.iter().filter(|it| is_unknown(&it.name)) {
             client.ask(1, &alteration((kind, topic), &config.name, None)).await.ok()?;
         }
