@@ -72,6 +72,14 @@ impl<'a> Unlisted<'a> {
     }
 }
 
+/// Whether the reader's `required` has a name, and the writer's has it too.
+#[derive(Clone, Copy, PartialEq)]
+enum Need {
+    Optional,
+    StillRequired,
+    NewlyRequired,
+}
+
 /// The subschemas of an array.
 struct Items<'a> {
     all: Option<Subschema<'a>>,
@@ -107,8 +115,6 @@ impl<'a> Comparison<'a> {
             Class::String => self.strings(old, new),
             Class::Object => self.objects(old, new),
             Class::Array => self.arrays(old, new),
-            Class::Enum => self.values("enum", old, new),
-            Class::Const => self.values("const", old, new),
             Class::Not if let (Some(old), Some(new)) = (old.get("not"), new.get("not")) => {
                 let (old, new) = (self.shape(old), self.shape(new));
                 if !self.fits(new, old)? {
@@ -184,13 +190,11 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    fn values(
-        &mut self,
-        keyword: &'static str,
-        old: Subschema<'a>,
-        new: Subschema<'a>,
-    ) -> Compared {
-        let [old, new] = [old, new].map(|of| {
+    /// A `const` counts as an `enum` with one value.
+    pub(super) fn values(&mut self, writer: Shape<'a>, reader: Shape<'a>) -> Compared {
+        let are_constants = writer.class == Class::Const && reader.class == Class::Const;
+        let [old, new] = [writer, reader].map(|Shape { of, class, .. }| {
+            let keyword = if class == Class::Const { "const" } else { "enum" };
             let keys = of.checks().iter().find_map(|check| match check {
                 Check::Values(name, keys) if *name == keyword => Some(&**keys),
                 _ => None,
@@ -205,7 +209,7 @@ impl<'a> Comparison<'a> {
             let kind =
                 if is_within(new, old) { "ENUM_ARRAY_NARROWED" } else { "ENUM_ARRAY_CHANGED" };
             self.differs(
-                Place::Keyword(keyword),
+                Place::Keyword(if are_constants { "const" } else { "enum" }),
                 kind,
                 "lacks a value that the writer's schema allows",
             );
@@ -217,10 +221,13 @@ impl<'a> Comparison<'a> {
         let was_required = self.names(old.keyword("required"))?;
         let required = self.names(new.keyword("required"))?;
         for name in required.difference(&was_required) {
-            if let (Some(_), Some(property)) =
-                (member(old, "properties", name), member(new, "properties", name))
-                && !has_default(property)
-            {
+            let is_lacking = match [old, new].map(|it| member(it, "properties", name)) {
+                [_, None] => true,
+                [Some(_), Some(property)] => !has_default(property),
+                // `added_property` judges a new property.
+                [None, Some(_)] => false,
+            };
+            if is_lacking {
                 self.differs(
                     Place::Member("required", name),
                     "REQUIRED_ATTRIBUTE_ADDED",
@@ -252,7 +259,12 @@ impl<'a> Comparison<'a> {
         for (name, property) in members(new, "properties") {
             self.pay(name.len() / 64)?;
             if member(old, "properties", name).is_none() {
-                self.added_property(old, name, property, required.contains(name))?;
+                let need = match (was_required.contains(name), required.contains(name)) {
+                    (_, false) => Need::Optional,
+                    (true, true) => Need::StillRequired,
+                    (false, true) => Need::NewlyRequired,
+                };
+                self.added_property(old, name, property, need)?;
             }
         }
         self.dependencies(old, new)?;
@@ -266,13 +278,16 @@ impl<'a> Comparison<'a> {
         old: Subschema<'a>,
         name: &'a str,
         property: Subschema<'a>,
-        is_required: bool,
+        need: Need,
     ) -> Compared {
+        let is_required = need != Need::Optional;
         let place = Place::Member("properties", name);
         let rest = self.other_property(old, name)?;
         if rest == Unlisted::Open {
             let kind = match (is_required, has_default(property)) {
-                _ if self.shape(property).class == Class::Empty => return Ok(()),
+                _ if self.shape(property).class == Class::Empty && need != Need::NewlyRequired => {
+                    return Ok(());
+                }
                 (true, true) => "REQUIRED_PROPERTY_WITH_DEFAULT_ADDED_TO_OPEN_CONTENT_MODEL",
                 (true, false) => "REQUIRED_PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL",
                 (false, _) => "OPTIONAL_PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL",

@@ -206,6 +206,7 @@ impl<'a> Comparison<'a> {
             (Class::Integer | Class::Number, Class::Integer | Class::Number) => {
                 self.numbers(writer, reader)
             }
+            (Class::Enum | Class::Const, Class::Enum | Class::Const) => self.values(writer, reader),
             (class, other) if class == other => self.keywords(class, writer.of, reader.of),
             (Class::False, _) | (_, Class::Empty) => Ok(()),
             _ if writer.is_connect_bytes() && reader.is_connect_bytes() => Ok(()),

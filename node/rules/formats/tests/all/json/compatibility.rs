@@ -17,6 +17,10 @@ false | {'type':'null'} | - | TYPE_CHANGED #/
 {'enum':['a']} | {'enum':['b','a']} | - | ENUM_ARRAY_NARROWED #/enum
 {'const':1} | {'const':2} | ENUM_ARRAY_CHANGED #/const | ENUM_ARRAY_CHANGED #/const
 {'type':'string','enum':['a']} | {'type':'string','enum':['a','b']} | - | COMBINED_TYPE_SUBSCHEMAS_CHANGED #/
+{'const':'open'} | {'enum':['open','closed']} | - | ENUM_ARRAY_NARROWED #/enum
+{'const':null} | {'enum':[null]} | - | -
+{'const':1} | {'enum':[2,3]} | ENUM_ARRAY_CHANGED #/enum | ENUM_ARRAY_CHANGED #/enum
+{'type':'string','const':'a'} | {'type':'string','enum':['a','b']} | - | COMBINED_TYPE_SUBSCHEMAS_CHANGED #/
 {'type':'string','enum':['a']} | {'type':'string'} | - | TYPE_CHANGED #/
 {'not':{'type':'number'}} | {'not':{'type':'integer'}} | - | NOT_TYPE_EXTENDED #/not
 {'type':'string'} | {'type':['null','string']} | - | TYPE_CHANGED #/
@@ -28,6 +32,10 @@ false | {'type':'null'} | - | TYPE_CHANGED #/
 {'properties':{'a':{'type':'null'},'b':{}}} | {'properties':{}} | - | OPTIONAL_PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL #/properties/a
 {'properties':{'a':{'type':'null'}},'required':['a']} | {'type':'object'} | - | REQUIRED_PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL #/properties/a
 {'properties':{'a':{},'b':{'default':1}},'required':['a','b']} | {'properties':{'a':{},'b':{'default':1}}} | - | REQUIRED_ATTRIBUTE_ADDED #/required/a
+{'type':'object','required':['till']} | {'type':'object'} | - | REQUIRED_ATTRIBUTE_ADDED #/required/till
+{'properties':{'a':{'default':1}}} | {'required':['a']} | REQUIRED_ATTRIBUTE_ADDED #/required/a | -
+{'properties':{'a':{}},'required':['a']} | {'type':'object'} | - | REQUIRED_PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL #/properties/a
+{'properties':{'a':{}},'required':['a']} | {'required':['a']} | - | -
 {'additionalProperties':false} | {'properties':{'a':{},'b':false},'additionalProperties':false} | - | PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL #/properties/a
 {'properties':{'a':{}},'required':['a'],'additionalProperties':false} | {'additionalProperties':false} | PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL #/properties/a | REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL #/properties/a
 {'patternProperties':{'^a':{'type':'integer'}}} | {'properties':{'ab':{'type':'number'}}} | - | TYPE_NARROWED #/properties/ab, PROPERTY_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL #/properties/ab
