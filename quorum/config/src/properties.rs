@@ -95,7 +95,7 @@ pub fn line(key: &str, value: &str) -> String {
 }
 
 /// Splits the text into lines, which end with `\n`, `\r` or both.
-fn natural_lines(text: &str) -> Vec<&str> {
+pub fn natural_lines(text: &str) -> Vec<&str> {
     let ended = text.strip_suffix('\n').unwrap_or(text);
     let ended = ended.strip_suffix('\r').unwrap_or(ended);
     let by_feed = ended.split('\n').map(|line| line.strip_suffix('\r').unwrap_or(line));
@@ -114,6 +114,19 @@ fn is_blank_beside_key(c: char) -> bool {
 /// Splits a line into key and value. The key ends at the first `=`, `:` or blank that is not escaped. Blanks
 /// and one `=` or `:` may be between key and value.
 fn split(logical: &str) -> (&str, &str) {
+    let (key, rest) = split_after_key(logical);
+    let rest = rest.strip_prefix(['=', ':']).unwrap_or(rest);
+    (key, rest.trim_start_matches(is_blank))
+}
+
+/// The `=` or `:` behind the key of a line. `None` if only blanks separate the key from its value.
+pub fn separator(line: &str) -> Option<char> {
+    let (_, rest) = split_after_key(line.trim_start_matches(is_blank_beside_key));
+    rest.chars().next().filter(|it| matches!(it, '=' | ':'))
+}
+
+/// The key, and what follows the blanks behind it.
+fn split_after_key(logical: &str) -> (&str, &str) {
     let mut escaped = false;
     let end = logical.find(|c| {
         let ends = !escaped && (matches!(c, '=' | ':') || is_blank_beside_key(c));
@@ -121,9 +134,7 @@ fn split(logical: &str) -> (&str, &str) {
         ends
     });
     let (key, rest) = logical.split_at(end.unwrap_or(logical.len()));
-    let rest = rest.trim_start_matches(is_blank_beside_key);
-    let rest = rest.strip_prefix(['=', ':']).unwrap_or(rest);
-    (key, rest.trim_start_matches(is_blank))
+    (key, rest.trim_start_matches(is_blank_beside_key))
 }
 
 fn unescape(text: &str) -> Option<String> {

@@ -1,6 +1,7 @@
 //! The SCRAM credentials that a new cluster starts with: `--add-scram` in the syntax of kafka-storage (KIP-900), and the file of
 //! `--scram-users`.
 
+use super::users_file;
 use crate::node_config::OUTSIDE;
 use crate::record_json::BASE64;
 use base64::Engine;
@@ -62,41 +63,15 @@ pub fn of_file(
     if mechanisms.is_empty() {
         mechanisms.insert(SaslMechanism::ScramSha512.name());
     }
-    let text = properties::decode(file);
-    check_backslashes(&text)?;
-    let users = properties::parse(&text).map_err(|why| why.to_string())?;
-    let mut names = BTreeSet::new();
     let mut records = Vec::new();
-    for Property { key: user, value, line } in &users {
-        let password = providers.password(value).map_err(|why| format!("line {line}: {why}"))?;
-        if user.is_empty() || password.is_empty() {
-            return Err(format!("line {line} has no password or no user; write USER=PASSWORD"));
+    for Property { key: user, value, line } in users_file::parse(file)? {
+        let password = providers.password(&value).map_err(|why| format!("line {line}: {why}"))?;
+        if password.is_empty() {
+            return Err(format!("line {line} refers to an empty password"));
         }
-        if value.ends_with(char::is_whitespace) {
-            return Err(format!("line {line} ends with a blank; remove it"));
-        }
-        if !names.insert(user) {
-            return Err(format!("line {line} repeats a user"));
-        }
-        records.extend(mechanisms.iter().map(|it| of_password(it, user, &password)));
-    }
-    if records.is_empty() {
-        return Err("it has no user; write a line USER=PASSWORD for each".to_owned());
+        records.extend(mechanisms.iter().map(|it| of_password(it, &user, &password)));
     }
     Ok(records)
-}
-
-/// In a properties file, `pa\ss` is `pass`, and `a\tb` has a tab. Nobody means that in a name or a password.
-fn check_backslashes(text: &str) -> Result<(), String> {
-    let is_comment = |line: &str| line.trim_start().starts_with(['#', '!']);
-    for (line, number) in text.lines().zip(1..).filter(|(line, _)| !is_comment(line)) {
-        let singles = line.replace(r"\\", "");
-        let mut escaped = singles.split('\\').skip(1);
-        if escaped.any(|rest| !rest.starts_with(['u', '=', ':', '#', '!', ' '])) {
-            return Err(format!(r"line {number} has a single backslash; write \\ for a backslash"));
-        }
-    }
-    Ok(())
 }
 
 /// Reads one value of `--add-scram`. Errors do not repeat it, since it has a password.

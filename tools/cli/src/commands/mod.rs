@@ -40,6 +40,7 @@ mod trim;
 mod undelete;
 mod under_replicated;
 pub mod users;
+mod users_file;
 pub mod who;
 
 pub use flowstone_cli_core::commands::{change, consume, key_value, mirror, produce};

@@ -159,6 +159,12 @@ fn read(name: &str) -> Result<Profile, Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", path.display()));
     let bytes = fs::read(&path).map_err(|error| unreadable(name, &error))?;
     let all = properties::parse(&properties::decode(&bytes)).map_err(|it| wrong(it.to_string()))?;
+    if let Some(other) = all.iter().find(|it| ![BOOTSTRAP, COMMAND_CONFIG].contains(&&*it.key)) {
+        let line = other.line;
+        return Err(wrong(format!(
+            "line {line}: a profile has only the keys {BOOTSTRAP} and {COMMAND_CONFIG}"
+        )));
+    }
     let value = |key: &str| Some(all.iter().rfind(|it| it.key == key)?.value.trim().to_owned());
     let bootstrap = value(BOOTSTRAP).ok_or_else(|| wrong(format!("{BOOTSTRAP} is missing")))?;
     Ok(Profile { bootstrap, command_config: value(COMMAND_CONFIG).map(PathBuf::from) })

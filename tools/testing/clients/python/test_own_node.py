@@ -113,6 +113,7 @@ def test_a_failed_renewal_is_reported_until_the_store_is_repaired(node):
         ("--scram-users USERS", "a=hunter2\na=hunter3\n", "line 2 repeats"),
         ("--scram-users USERS", "a=hunter\\\\2\nb=hunter\\s\n", "line 2 has a single backslash"),
         ("--scram-users USERS", "a=hunter2 \n", "line 1 ends with a blank"),
+        ("--scram-users USERS", "Kafka users\na=hunter2\n", "line 1 is not a user"),
         ("--scram-users USERS", "# Nobody\n", "has no user"),
     ],
 )

@@ -183,8 +183,24 @@ pub fn read_properties(path: &Path) -> Result<(Vec<Property>, Vec<String>), Fail
     let bytes = read_repeatably(path).map_err(|error| wrong(error.to_string()))?;
     let text = properties::decode(&bytes);
     let mut properties = properties::parse(&text).map_err(|error| wrong(error.to_string()))?;
+    check_lines(&text, &properties).map_err(wrong)?;
     let secrets = resolve_references(&mut properties, OUTSIDE).map_err(wrong)?;
     Ok((properties, secrets))
+}
+
+/// Java reads any line as a property, and its setting is then silently missing. The error shows no text: it may be a password.
+fn check_lines(text: &str, all: &[Property]) -> Result<(), String> {
+    let lines = properties::natural_lines(text);
+    let is_setting = |Property { key, value, line }: &Property| {
+        let is_name = key.starts_with(char::is_alphanumeric) && !key.contains(['"', '\'']);
+        let has_separator = properties::separator(lines[line - 1]).is_some();
+        is_name && (has_separator || (key.contains('.') && !value.is_empty()))
+    };
+    all.iter().find(|it| !is_setting(it)).map_or(Ok(()), |Property { line, .. }| {
+        Err(format!(
+            "line {line} is not KEY=VALUE. If the line continues a list or a value, end the line before it with a backslash. A comment begins with #"
+        ))
+    })
 }
 
 /// Reads a file. A pipe, such as the shell's `<(...)`, gives its content only once, so that content is kept.
@@ -264,6 +280,25 @@ mod tests {
         );
         let why = read("no-mechanism", &text).err().unwrap().to_string();
         assert!(why.contains("sasl.mechanism is missing"), "{why}");
+    }
+
+    #[test]
+    fn a_line_that_is_no_setting_is_refused_with_its_number() {
+        for line in [
+            "Kafka settings",
+            "[default]",
+            "export security.protocol=SSL",
+            "\"security.protocol\": \"SSL\",",
+            "- security.protocol=SSL",
+            "// security.protocol=SSL",
+            "security.protocol",
+        ] {
+            let why = read("no-setting", &format!("acks=1\r\n\r\n{line}\r\n")).err().unwrap();
+            assert!(why.to_string().contains("line 3 is not KEY=VALUE"), "{line}: {why}");
+        }
+        let all_forms =
+            "\u{feff}# Kafka \r\nacks: 1 \r\nclient.id me\r\n \r\nssl.protocol=\r\na.b=\\\r\n  c d";
+        assert!(read("all-forms", all_forms).is_ok());
     }
 
     #[test]

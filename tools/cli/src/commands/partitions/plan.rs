@@ -115,9 +115,12 @@ pub fn parse(bytes: &[u8]) -> Result<Planned, String> {
             .as_array()
             .and_then(|ids| ids.iter().map(number).collect::<Option<Vec<_>>>());
         let replicas = replicas.ok_or("\"replicas\" must be a list of numbers without quotes")?;
-        let dirs = entry["log_dirs"].as_array().into_iter().flatten().map(Value::as_str);
-        let dirs: Vec<&str> =
-            dirs.collect::<Option<_>>().ok_or("\"log_dirs\" must be a list of paths in quotes")?;
+        let dirs: Option<Vec<&str>> = match &entry["log_dirs"] {
+            Value::Null => Some(Vec::new()),
+            Value::Array(dirs) => dirs.iter().map(Value::as_str).collect(),
+            _ => None,
+        };
+        let dirs = dirs.ok_or("\"log_dirs\" must be a list of paths in quotes")?;
         if dirs.len() != replicas.len() && dirs.iter().any(|dir| *dir != ANY_DIR) {
             return Err("\"log_dirs\" must have a path or \"any\" for each replica");
         }
@@ -236,6 +239,7 @@ mod tests {
             (plan.replace('2', "\"2\""), "\"partition\" must be a number"),
             (plan.replace('4', "\"4\""), "entry 1, {"),
             (plan.replace("\"t\"", "\u{201c}t\u{201d}"), "at \"\u{201c}t"),
+            (plan.replace("[4]", r#"[4],"log_dirs":"/d""#), "must be a list of paths"),
             (String::new(), "not JSON"),
         ] {
             let why = parse(text.as_bytes()).unwrap_err();

@@ -88,11 +88,17 @@ impl File {
     fn load(&self) -> anyhow::Result<Loaded> {
         let (properties, secrets) = read_properties(&self.config)?;
         let wrong = |why: String| {
-            let lines = why.lines().map(|line| format!("{}: {line}", self.config.display()));
+            let lines = why.lines().map(|why| {
+                let key = why.split([':', '=', ' ']).next();
+                let named = properties.iter().rfind(|it| Some(&*it.key) == key);
+                let place = named.map_or_default(|it| format!(" line {}:", it.line));
+                format!("{}:{place} {why}", self.config.display())
+            });
             Failure::Usage(hide(lines.collect::<Vec<_>>().join("\n"), secrets.iter()))
         };
         let Config { flows, without_effect } =
-            Config::parse(properties.into_iter().map(|it| (it.key, it.value))).map_err(wrong)?;
+            Config::parse(properties.iter().map(|it| (it.key.clone(), it.value.clone())))
+                .map_err(wrong)?;
         let mut loaded = Loaded { flows: Vec::new(), processes: Vec::new(), without_effect };
         let process = |config: &flowstone_mirror::FlowConfig| {
             let rules = Rules::parse(config.protect.iter().map(|(key, value)| (&**key, &**value)));
