@@ -83,7 +83,9 @@ pub use flow::{Clients, Flow, Host};
 pub use guard::Danger;
 pub use lag::metrics;
 pub use lane::batches::{Chunk, Fetched};
-pub use mark::{FROM_BACKUP, WITH_ACLS, has_passed_field_rule, restore_before_return};
+pub use mark::{
+    FROM_BACKUP, RENAMED_FROM, WITH_ACLS, has_passed_field_rule, restore_before_return,
+};
 pub use names::{HEARTBEATS, fork_topic, is_of_mirror};
 pub use promotion::{Promoted, Promotion};
 pub use records::Progress;

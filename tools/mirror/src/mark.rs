@@ -18,6 +18,8 @@ use crate::topic_configs::VALIDATION;
 pub const FROM_BACKUP: &str = "backup:";
 /// A part of that mark if the topic has got the ACLs that its original had.
 pub const WITH_ACLS: &str = ":acls";
+/// In that mark, the name of the original follows this, if the topic has another name.
+pub const RENAMED_FROM: &str = ":renamed=";
 /// Kafka's limit for the value of a config, less some room for the origin and the stage.
 const BYTES_MAX: usize = 32_500;
 const STAGES: [(Stage, &str); 4] = [
@@ -128,6 +130,12 @@ impl Mark {
     /// The id of the other cluster. The origin of a restored topic is a backup, and names no cluster.
     pub fn cluster(&self) -> Option<&str> {
         self.origin.split_once('/').map(|(cluster, _)| cluster)
+    }
+
+    /// The name of the topic whose records a restore has written under another name.
+    pub fn renamed_from(&self) -> Option<&str> {
+        let (_, rest) = self.origin.strip_prefix(FROM_BACKUP)?.split_once(RENAMED_FROM)?;
+        rest.split(':').next()
     }
 
     /// Whether this is the other topic.

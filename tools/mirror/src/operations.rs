@@ -106,7 +106,7 @@ impl<N: Network + Clone> Flow<N> {
             let (new, _) = self.new_topic(target, topic).await?;
             target.validate_topic(&new).await?;
         }
-        self.check_rights_on_copy(target, &topic.name).await?;
+        self.check_rights_on_copy(target, topic).await?;
         let name = &topic.source.name;
         for index in topic.source.indices() {
             let first = Reader::new(source, name, index).next().await?;

@@ -11,6 +11,7 @@ use flowstone_wire::{ErrorCode, string, topic_name};
 
 use crate::config::Mode;
 use crate::flow::Flow;
+use crate::survey::Surveyed;
 
 /// First version of Metadata that tells the operations which the client may use (KIP-430).
 const OPERATIONS_SINCE: i16 = 8;
@@ -104,9 +105,14 @@ impl<N: Network + Clone> Flow<N> {
     pub(crate) async fn check_rights_on_copy(
         &self,
         target: &mut Cluster<N>,
-        name: &str,
+        topic: &Surveyed,
     ) -> Result<(), Error> {
+        let name = &topic.name;
         let needed: &[_] = match self.config.mode {
+            // Without the fingerprint in its configs, a process with another rule could write to the copy.
+            Mode::Exact if topic.rule.is_some() => {
+                &[AclOperation::Write, AclOperation::Read, AclOperation::AlterConfigs]
+            }
             Mode::Exact => &[AclOperation::Write, AclOperation::Read],
             Mode::Copy => &[AclOperation::Write],
         };
@@ -117,7 +123,7 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// A message for the flow's group, and for its first transactional id, if the mirror may not even describe them.
-    /// Any broker answers that, also one that is not their coordinator.
+    /// Also one if it may not store its exclusions.
     pub async fn missing_rights(&self, target: &mut Cluster<N>) -> Result<Vec<String>, Error> {
         let mut missing = Vec::new();
         let group = &self.config.group;
@@ -129,6 +135,12 @@ impl<N: Network + Clone> Flow<N> {
         let id = self.transactional_id();
         if self.config.mode == Mode::Copy && hides_transactional_id(target, id.clone()).await? {
             missing.push(self.lacks(AclOperation::Write, &format!("transactional id {}", id.0)));
+        }
+        // Unless the target stores them, a process with an older file could copy the excluded topics.
+        if unless_refused(self.read_exclusions(target).await)?.1 {
+            let topic = self.config.policy.exclusions();
+            let lacking = missing_operation(target, &topic, &[AclOperation::Write]).await?;
+            missing.extend(lacking.map(|it| self.lacks(it, &format!("topic {topic}"))));
         }
         Ok(missing)
     }

@@ -388,6 +388,14 @@ impl<N: Network + Clone> Flow<N> {
             let fits = self.host.fingerprint(name).after(&topic.target_mark.rule);
             return fits.map(|_| None).map_err(|why| format!("{} {why}", topic.name));
         }
+        if rule.is_none()
+            && let Some(original) = topic.source_mark.renamed_from()
+            && let Ok(Some(of_original)) = self.host.rule_for(original, false)
+        {
+            return Err(format!(
+                "it has the restored records of {original}, but not its field rule. Add it to protect.{of_original}.topics, or exclude it"
+            ));
+        }
         match self.unused_rules().first() {
             Some(unused) if rule.is_none() && name != HEARTBEATS => Err(format!(
                 "it has no field rule, and {unused}. Correct that entry, or create its topic"

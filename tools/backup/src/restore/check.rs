@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flowstone_client::mirror::{MirrorState, is_from_store, marking, state_of};
 use flowstone_client::{Cluster, Error, Network, NewTopic};
-use flowstone_mirror::{FROM_BACKUP, WITH_ACLS, restore_before_return};
+use flowstone_mirror::{FROM_BACKUP, RENAMED_FROM, WITH_ACLS, restore_before_return};
 use flowstone_wire::{ErrorCode, hyphenated};
 
 use super::{
@@ -112,8 +112,10 @@ impl<'a, N: Network> Target<'a, N> {
         let offsets = self.offsets_to_restore(generation).await;
         let id = &self.manifest.id;
         let acls = if options.no_acls || topic.lacks_acls { "" } else { WITH_ACLS };
+        let renamed =
+            if name == topic.name { String::new() } else { [RENAMED_FROM, &topic.name].concat() };
         let mut source =
-            format!("{FROM_BACKUP}{id}:{generation}{end}{OFFSETS}{offsets}{acls}{mark}");
+            format!("{FROM_BACKUP}{id}:{generation}{end}{OFFSETS}{offsets}{renamed}{acls}{mark}");
         let plan = |source, stage| Plan {
             generation,
             topic,

@@ -271,6 +271,17 @@ def test_a_misspelt_path_is_refused_before_its_rule_is_recorded(sites, new_mirro
     assert transactions.read(sites[1].bootstrap, f"a.{name}") == ['{"customer":{"card":"****"}}'] * 2
 
 
+def test_a_restored_topic_does_not_leave_without_the_rule_of_its_original(sites, new_mirror, name, tmp_path):
+    def states(rule):
+        return [row["state"] for row in new_mirror(rule, keys={"topics": f"{name}.*"}).status()]
+
+    produce(sites[0], name, ['{"card":"4111"}'])
+    sites[0].cli(f"backup run {tmp_path}/backup --once --topics {name}")
+    sites[0].cli(f"backup restore {tmp_path}/backup {name} --as {name}-before")
+    assert states({"mask": "card"}) == ["refused", "new"]
+    assert states({"mask": "card", "topics": f"{name}.*"}) == states(None) == ["new", "new"]
+
+
 def test_a_flow_can_deny_by_default(sites, new_mirror, name):
     sites[0].cli(f"topics create {name}-new")
     mirror = new_mirror(None, {"unchanged": name}, {"topics": f"{name}.*"})

@@ -516,6 +516,23 @@ def test_exclusions_that_cannot_be_read_fail_the_plan(with_acls: list[brokers.Br
     mirror.fails("plan", 1)
 
 
+def test_a_plan_fails_if_the_target_would_not_store_a_protection(with_acls: list[brokers.Broker], name: str) -> None:
+    a, b = (Command(node.bootstrap, *PATIENT) for node in with_acls)
+
+    def plan(keys: dict[str, str]) -> subprocess.CompletedProcess[str]:
+        # The separator keeps the ACL away from the other tests.
+        mirror = mirror_with_acls(with_acls, name, "exact", {"replication.policy.separator": "--"} | keys)
+        return mirror.cli.run(f"plan -c {mirror.file}")
+
+    a(f"topics create {name}")
+    b("acls add --principal User:ANONYMOUS --operation Read --topic mm2-exclusions--internal")
+    b(f"acls add --principal User:ANONYMOUS --operation Create --operation Read --operation Write --operation DescribeConfigs --topic a--{name}")
+    rule = {"a->b.protect.r.topics": name, "a->b.protect.r.format": "json", "a->b.protect.r.keep": "id"}
+    eventually(lambda: f"lacks AlterConfigs on the topic a--{name}" in plan(rule).stderr)
+    assert "lacks Write on the topic mm2-exclusions--internal" in plan({"topics.exclude": "payroll"}).stderr
+    assert plan({}).returncode == 0
+
+
 def test_a_named_topic_that_the_source_hides_is_reported(with_acls: list[brokers.Broker], name: str) -> None:
     a, mirror = Command(with_acls[0].bootstrap, *PATIENT), mirror_with_acls(with_acls, name, "exact", {"topics": f"{name}, {name}-absent"})
     a(f"topics create {name}")
