@@ -1326,7 +1326,9 @@ def test_a_tombstone_deletes_a_key_that_was_written_in_the_cloud(sites: Sites, n
     assert list(dict(record.split("=") for record in b.table(name)).values()) == [CARD, ""]
 
 
-@pytest.mark.parametrize(("commit", "wrong_return"), [("743f2ae5", "was promoted after"), ("ec4fdcb6", "back is not the original")])
+@pytest.mark.parametrize(
+    ("commit", "wrong_return"), [("743f2ae5", "was promoted after"), ("ec4fdcb6", "back is not the original"), ("c72c17ee", "back is not the original")]
+)
 def test_the_mirror_topics_of_a_release_open_whole(new_mirror: NewMirror, tmp_path: Path, commit: str, wrong_return: str) -> None:
     """golden/README.md describes the two clusters."""
     with tarfile.open(Path(__file__).parent / f"golden/mirror-{commit}.tar.xz") as archive:
@@ -1351,8 +1353,26 @@ def test_the_mirror_topics_of_a_release_open_whole(new_mirror: NewMirror, tmp_pa
         b.close()
 
 
-def test_a_backup_of_ec4fdcb6_is_restored_whole(sites: Sites, tmp_path: Path, name: str) -> None:
-    with tarfile.open(Path(__file__).parent / "golden/mirror-ec4fdcb6.tar.xz") as archive:
+def test_the_acls_that_0_5_0_has_copied_follow_their_source(new_mirror: NewMirror, tmp_path: Path) -> None:
+    with tarfile.open(Path(__file__).parent / "golden/mirror-c72c17ee.tar.xz") as archive:
+        archive.extractall(tmp_path)
+    a, b = Site(tmp_path / "a"), Site(tmp_path / "b")
+    try:
+        keys = {"topics": "guarded", "a.bootstrap.servers": a.start().bootstrap, "b.bootstrap.servers": b.start().bootstrap}
+        assert b.acls("guarded") == [("User:clerk", "allow"), ("User:intern", "deny")]
+        for acl in ("--principal User:clerk", "--deny --principal User:intern"):
+            a.cli(f"acls remove {acl} --operation Read --topic guarded --yes")
+        eventually(lambda: not a.acls("guarded"))
+        new_mirror(IDENTITY | keys).start()
+        eventually(lambda: not b.acls("guarded"))
+    finally:
+        a.close()
+        b.close()
+
+
+@pytest.mark.parametrize("commit", ["ec4fdcb6", "c72c17ee"])
+def test_a_backup_of_a_release_is_restored_whole(sites: Sites, tmp_path: Path, name: str, commit: str) -> None:
+    with tarfile.open(Path(__file__).parent / f"golden/mirror-{commit}.tar.xz") as archive:
         archive.extractall(tmp_path)
     a = sites[0]
     assert a.cli(f"backup verify {tmp_path}/backup")["damage"] == []

@@ -10,7 +10,7 @@ import pytest
 from harness import transactions
 from harness.broker import Kafka, chosen
 from harness.command import Command
-from harness.places import REPO
+from harness.places import REPO, free_port
 from harness.site import Site
 from harness.tiered import TIERED, encrypted
 from harness.until import until
@@ -101,6 +101,26 @@ def test_the_journals_of_743f2ae5_are_replayed(run_folder: Path, name: str, requ
     read = Command(host.bootstrap, "--timeout", "120s").run("consume orders --from beginning --exit").stdout.splitlines()
     written = [f"{partition}/{number}".ljust(9000 * (number % 2), ".") for partition in range(4) for number in range(60)]
     assert sorted(read, key=lambda value: value[0]) == written
+
+
+def test_a_killed_node_of_0_5_0_opens_whole(run_folder: Path, name: str, request: pytest.FixtureRequest) -> None:
+    site = Site(run_folder / name, None, ["broker,controller"])
+    request.addfinalizer(site.close)
+    (host,) = site.brokers
+    subprocess.run(["tar", "-xf", ARCHIVE.with_name("killed-0.5.0.tar.xz"), "-C", site.folder], check=True)
+    assert [b"last" in segment.read_bytes() for segment in host.data.glob("flushed-0/*.log")] == [False]
+    registry = f"127.0.0.1:{free_port()}"
+    host.configure("", SETTINGS | {"controller.quorum.voters": f"1@{host.controller}", "flowstone.registry.listener": registry})
+    host.start()
+    flowstone = Command(host.bootstrap, "--timeout", "120s")
+    flowstone("cluster health --wait")
+    for topic in ("flushed", "written"):
+        assert transactions.read(host.bootstrap, topic) == ["committed", "last"]
+        assert transactions.read(host.bootstrap, topic, level="read_uncommitted") == ["committed", "aborted", "last"]
+    assert [row["committed"] for row in flowstone("groups describe readers")["offsets"]] == [1]
+    assert [row["principal"] for row in flowstone("acls list")] == ["User:shop"]
+    assert [row["user"] for row in flowstone("users list")] == ["shop"]
+    until(lambda: "flushed-value" in flowstone.run(f"schemas list --schema-registry http://{registry}").stdout, what="the registry")
 
 
 @pytest.mark.parametrize("has_disk", [True, False])
