@@ -19,6 +19,7 @@ use flowstone_raft::control::{KraftVersionRange, KraftVoter, KraftVoters, VoterE
 use flowstone_remote_settings::RemoteSettings;
 use flowstone_store::{Cleaner, LogDir};
 use flowstone_types::{NodeId, Timestamp, Uuid};
+use flowstone_wire::messages::api_versions_response::ApiVersion;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -118,6 +119,8 @@ pub struct Status {
     pub cleaner: Cleaner,
     /// What the dynamic configs of this broker refer to. It is set before the shards get an image.
     pub references: std::sync::Mutex<flowstone_config::References>,
+    /// The APIs of the active controller, as of the last heartbeat. `None` if it is this node, or has not answered yet.
+    pub controller_apis: std::sync::Mutex<Option<Vec<ApiVersion>>>,
     /// Who uses which topic.
     pub users: Users,
     /// The names of deleted topics.
@@ -161,6 +164,7 @@ impl Default for Status {
             throttles: Arc::default(),
             cleaner: Cleaner::default(),
             references: std::sync::Mutex::default(),
+            controller_apis: std::sync::Mutex::default(),
             deleted_topics: Arc::default(),
             users: Users::default(),
             record_flow: RecordFlow::default(),

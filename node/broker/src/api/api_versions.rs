@@ -9,7 +9,7 @@ use flowstone_security::software::Software;
 use flowstone_wire::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use flowstone_wire::{
     ErrorCode, FinalizedFeature, ReplyTo, RequestHeader, SupportedFeature, VersionsAnswer,
-    api_versions_response,
+    api_versions_response, limit_to_controller,
 };
 use std::iter::once;
 
@@ -60,7 +60,12 @@ impl Respond for ApiVersionsRequest {
             finalized_epoch: offset.0,
             throttle_time_ms: 0,
         };
-        api_versions_response(header, &request, &answer)
+        let mut response = api_versions_response(header, &request, &answer);
+        let of_controller = node.status.controller_apis.lock().expect("no shard panics and lives");
+        if let Some(apis) = of_controller.as_deref().filter(|_| !client.on_controller_listener) {
+            limit_to_controller(&mut response.api_keys, apis);
+        }
+        response
     }
 }
 

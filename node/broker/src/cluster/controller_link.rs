@@ -51,6 +51,21 @@ pub async fn controller_changed(broker: &Broker) {
     }
 }
 
+/// Notes the APIs of the controller that has just answered a registration or a heartbeat. During a migration or an upgrade, it may lack versions
+/// that this broker has.
+pub fn note_apis(broker: &Broker) {
+    let Some(quorum) = broker.quorum().replica() else { return };
+    let noted = &broker.node.status.controller_apis;
+    let note = |apis| *noted.lock().expect("no shard panics and lives") = apis;
+    if quorum.is_active() {
+        note(None);
+    } else if let Some(address) = quorum.leader().address
+        && let Some(apis) = broker.quorum().heartbeats.to(&address).supported_apis()
+    {
+        note(Some(apis));
+    }
+}
+
 /// Sends a request to the active controller. Any shard may call this.
 pub async fn ask<R: ToController>(
     broker: &Rc<Broker>,

@@ -263,6 +263,7 @@ fn troubles(broker: &Broker) -> String {
 async fn ask_to_register(broker: &Rc<Broker>) -> Result<i64, String> {
     let response = controller_link::ask(broker, registration(broker)).await;
     let response = response.map_err(|error| error.to_string())?;
+    controller_link::note_apis(broker);
     if response.error_code == 0 {
         return Ok(response.broker_epoch);
     }
@@ -423,6 +424,7 @@ async fn beat(broker: Rc<Broker>) {
         };
         let answer = or(controller_link::ask(&broker, request), late).await;
         membership.note_controller(answer.is_err());
+        controller_link::note_apis(&broker);
         health::note_heartbeat(&broker, answer.as_ref().is_ok_and(|it| it.error_code == 0));
         let pause = match answer {
             Ok(

@@ -15,6 +15,7 @@ use flowstone_types::Instant;
 use flowstone_wire::client;
 use flowstone_wire::fetch::{FollowerRequest, LeaderResponse};
 use flowstone_wire::messages::FetchRequest;
+use flowstone_wire::messages::api_versions_response::ApiVersion;
 use futures_lite::future::or;
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -164,6 +165,14 @@ impl Link {
             Ok(feature.map(|feature| (feature.min_version, feature.max_version)))
         };
         self.in_time(timeout, find).await
+    }
+
+    /// The APIs that the peer supports, if a connection is open.
+    pub fn supported_apis(&self) -> Option<Vec<ApiVersion>> {
+        match &*self.0.state.borrow() {
+            State::Open(open) => Some(open.connection.api_versions().api_keys.clone()),
+            State::Closed(_) | State::Opening(_) => None,
+        }
     }
 
     /// Closes the connection. The next call opens another.

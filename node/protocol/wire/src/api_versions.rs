@@ -8,7 +8,7 @@ use flowstone_schema::StrBytes;
 use flowstone_types::AclOperation;
 
 use crate::ErrorCode;
-use crate::api::Listener;
+use crate::api::{Listener, RunsOn};
 use crate::request::RequestHeader;
 use crate::table::Api;
 
@@ -119,6 +119,24 @@ pub fn api_versions_error(
     (!is_valid || !has_both_or_none).then_some(ErrorCode::InvalidRequest)
 }
 
+/// Leaves only those versions of forwarded requests that the active controller has too, because it closes the connection for
+/// any other (KIP-590). Both lists are those of `ApiVersions` responses.
+pub fn limit_to_controller(own: &mut Vec<ApiVersion>, of_controller: &[ApiVersion]) {
+    let is_forwarded =
+        |key| Api::from_key(key).is_some_and(|api| api.row().runs_on == RunsOn::Controller);
+    own.retain_mut(|api| {
+        if !is_forwarded(api.api_key) {
+            return true;
+        }
+        let Some(other) = of_controller.iter().find(|it| it.api_key == api.api_key) else {
+            return false;
+        };
+        api.min_version = api.min_version.max(other.min_version);
+        api.max_version = api.max_version.min(other.max_version);
+        api.min_version <= api.max_version
+    });
+}
+
 fn advertised(api: Api) -> ApiVersion {
     let row = api.row();
     let mut version = ApiVersion::default();
@@ -196,6 +214,27 @@ mod tests {
         assert!(response.api_keys.iter().all(|key| key.api_key != Api::Produce as i16));
         assert!(response.api_keys.iter().any(|key| key.api_key == Api::CreateTopics as i16));
         assert_eq!((response.api_keys[0].api_key, response.api_keys[0].min_version), (1, 12));
+    }
+
+    #[test]
+    fn forwarded_requests_have_only_the_versions_of_the_controller() {
+        let up_to =
+            |api: Api, highest| advertised(api).with_min_version(0).with_max_version(highest);
+        let of_kafka_3_9 = [
+            up_to(Api::Fetch, 17),
+            up_to(Api::CreateTopics, 7),
+            up_to(Api::AlterPartitionReassignments, 0),
+        ];
+        let mut own = ask(3, "a", "1", &ANSWER).api_keys;
+        limit_to_controller(&mut own, &of_kafka_3_9);
+        let range = |api: Api| {
+            let found = own.iter().find(|it| it.api_key == api as i16);
+            found.map(|it| it.min_version..=it.max_version)
+        };
+        assert_eq!(range(Api::AlterPartitionReassignments), Some(0..=0));
+        assert_eq!(range(Api::CreateTopics), Some(2..=7));
+        assert_eq!(range(Api::UnregisterController), None);
+        assert_eq!(range(Api::Fetch), Some(4..=18));
     }
 
     /// KAFKA-17011: "omit supported features whose minimum is 0 before version 4".

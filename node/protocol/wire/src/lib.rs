@@ -35,7 +35,7 @@ pub use api::{
 };
 pub use api_versions::{
     FinalizedFeature, PeerApi, SupportedFeature, VersionsAnswer, api_versions_error,
-    api_versions_response,
+    api_versions_response, limit_to_controller,
 };
 pub use convert::{by_topic, hyphenated, string, topic_name};
 pub use error_code::ErrorCode;
