@@ -259,7 +259,8 @@ impl Loading {
         if let Some(place) = self.places.get(zookeeper)
             && !self.seen.contains(roles)
         {
-            let text = "this file is for Kafka with ZooKeeper, which ended with Kafka 3.9. Set \
+            let text = "this file is for Kafka with ZooKeeper. To keep the cluster's data, first move it to KRaft with \
+                        Kafka 3.9, or mirror it (docs/migration.md). For a new node without data, set \
                         process.roles=broker,controller, node.id, controller.listener.names=CONTROLLER and \
                         controller.quorum.voters=ID@HOST:9093, and add CONTROLLER://:9093 to listeners";
             let place = place.clone();
@@ -447,6 +448,16 @@ ssl.keystore.password=${env:PASSWORD}
         };
         assert_eq!(names("process.roles=broker\nlisteners=PLAINTEXT://:9092"), ["PLAINTEXT"]);
         assert_eq!(names("process.roles=controller\nlisteners=CONTROLLER://:9093"), ["CONTROLLER"]);
+    }
+
+    #[test]
+    fn a_broker_with_zookeeper_is_told_how_to_keep_its_data() {
+        let bytes = b"broker.id=1\nzookeeper.connect=127.0.0.1:2181/kafka";
+        let refused = Config::load(Some(File { name: "f", bytes }), &[]).unwrap_err().to_string();
+        assert!(
+            refused.contains("first move it to KRaft with Kafka 3.9, or mirror it"),
+            "{refused}"
+        );
     }
 
     #[test]

@@ -139,18 +139,21 @@ impl MetaProperties {
         text
     }
 
-    /// Reads the file: Java's property format, of which ids need the escape `\` only.
+    /// Whether a broker with ZooKeeper has written the file. Kafka's move to KRaft leaves the file as it is. So the directory is
+    /// [`NotKraft`] only if its node has no metadata log.
+    pub fn began_with_zookeeper(text: &str) -> bool {
+        properties(text).get("version").is_some_and(|it| it == "0")
+    }
+
+    /// Reads the file. A directory that began with ZooKeeper has version 0.
     pub fn decode(text: &str) -> Result<Self, CorruptCheckpoint> {
-        let mut known: BTreeMap<&str, String> = BTreeMap::new();
-        for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', '!'])) {
-            if let Some((key, value)) = line.split_once('=') {
-                known.insert(key.trim(), value.trim().replace('\\', ""));
-            }
-        }
-        if known.get("version").map(String::as_str) != Some("1") {
-            return Err(CorruptCheckpoint::Version);
-        }
-        let node = known.get("node.id").and_then(|id| id.parse().ok());
+        let mut known = properties(text);
+        let id_key = match known.get("version").map(String::as_str) {
+            Some("0") => "broker.id",
+            Some("1") => "node.id",
+            _ => return Err(CorruptCheckpoint::Version),
+        };
+        let node = known.get(id_key).and_then(|id| id.parse().ok());
         let directory_id = match known.get("directory.id") {
             Some(id) => Some(id.parse().map_err(|_| CorruptCheckpoint::Property("directory.id"))?),
             None => None,
@@ -159,10 +162,25 @@ impl MetaProperties {
             cluster_id: known
                 .remove("cluster.id")
                 .ok_or(CorruptCheckpoint::Property("cluster.id"))?,
-            node_id: NodeId(node.ok_or(CorruptCheckpoint::Property("node.id"))?),
+            node_id: NodeId(node.ok_or(CorruptCheckpoint::Property(id_key))?),
             directory_id,
         })
     }
+}
+
+/// A log directory whose topics are in ZooKeeper. A node would find no topic for its partitions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "this is the data of a broker with ZooKeeper. First move its cluster to KRaft with Kafka 3.9, or mirror it (docs/migration.md). \
+     If it has moved, and this node has lost its metadata log, write version=1 in this file, and node.id for broker.id"
+)]
+pub struct NotKraft;
+
+/// Reads Java's property format, of which ids need the escape `\` only.
+fn properties(text: &str) -> BTreeMap<&str, String> {
+    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', '!']));
+    let pairs = lines.filter_map(|line| line.split_once('='));
+    pairs.map(|(key, value)| (key.trim(), value.trim().replace('\\', ""))).collect()
 }
 
 /// The text of `.kafka_cleanshutdown`; `broker_epoch` is -1 where there is none (KIP-966).
@@ -210,6 +228,14 @@ mod tests {
         assert_eq!((meta.cluster_id.as_str(), meta.node_id), ("4L6g3nShT-eMCtK--X86sw", NodeId(1)));
         assert_eq!(MetaProperties::decode(&meta.encode()), Ok(meta));
         assert!(MetaProperties::decode("version=0\nbroker.id=1\n").is_err());
+    }
+
+    #[test]
+    fn a_directory_of_zookeeper_is_read_once_its_broker_has_moved_to_kraft() {
+        let text = "broker.id=7\ncluster.id=4L6g3nShT-eMCtK--X86sw\nversion=0\n";
+        assert_eq!(MetaProperties::decode(text).unwrap().node_id, NodeId(7));
+        assert!(MetaProperties::began_with_zookeeper(text));
+        assert!(!MetaProperties::began_with_zookeeper("version=1"));
     }
 
     #[test]

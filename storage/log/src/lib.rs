@@ -40,7 +40,7 @@ pub mod writer;
 
 pub use activities::{Activities, Activity};
 pub use checkpoint::{
-    CorruptCheckpoint, MetaProperties, Offsets, decode_clean_shutdown, decode_offsets,
+    CorruptCheckpoint, MetaProperties, NotKraft, Offsets, decode_clean_shutdown, decode_offsets,
     decode_partition_metadata, encode_clean_shutdown, encode_offsets, encode_partition_metadata,
 };
 pub use config::{Compaction, Durability, LogConfig};

@@ -306,6 +306,7 @@ fn no_new_metadata_log_replaces_that_of_the_data() {
     );
     check(&format!("{KRAFT},2@b:9093,3@c:9093"), "/new,/old", "version=1", orders).unwrap();
     assert!(check(KRAFT, "/old", "version=0", orders).unwrap_err().contains("ZooKeeper"));
+    check(KRAFT, "/old", "version=0", metadata).unwrap();
 }
 
 #[test]

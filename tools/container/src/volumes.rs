@@ -53,7 +53,9 @@ pub fn check_directories(
         || crate::is_standalone(config, host_name);
     for dir in config.all_dirs() {
         let Ok(bytes) = files.read(&meta(dir)) else { continue };
-        if String::from_utf8_lossy(&bytes).lines().any(|line| line == "version=0") {
+        // Kafka's move to KRaft leaves that version in the file.
+        let has_moved = files.exists(&format!("{metadata_dir}/{METADATA_LOG}"));
+        if !has_moved && String::from_utf8_lossy(&bytes).lines().any(|line| line == "version=0") {
             return Err(format!(
                 "{dir} has the data of a broker with ZooKeeper. Migrate it to KRaft with Apache Kafka 3.9 first, or use an empty volume"
             ));

@@ -12,7 +12,7 @@ use flowstone_base::node::{ListenerPlan, Node, Status};
 use flowstone_base::session_room::SessionRoom;
 use flowstone_base::volumes::Volume;
 use flowstone_config::Config;
-use flowstone_log::{MetaProperties, names};
+use flowstone_log::{MetaProperties, NotKraft, names};
 use flowstone_metadata::format::{
     BOOTSTRAP_CHECKPOINT, Endpoint, Format, METADATA_LOG_DIR, first_snapshot,
     misplaced_metadata_log,
@@ -185,7 +185,12 @@ async fn identity(
         ),
         Err(why) => return Ok(Err(StorageError::io(Action::Read, &file)(why))),
     };
-    let meta = MetaProperties::decode(&String::from_utf8_lossy(&bytes));
+    let text = String::from_utf8_lossy(&bytes);
+    if MetaProperties::began_with_zookeeper(&text) {
+        let metadata_log = Path::new(&config.metadata_dir).join(METADATA_LOG_DIR);
+        ensure!(fs::exists(&metadata_log).await?, "{}: {NotKraft}", file.display());
+    }
+    let meta = MetaProperties::decode(&text);
     Ok(meta.map_err(|why| StorageError::Damaged { path: file, what: why.to_string() }))
 }
 

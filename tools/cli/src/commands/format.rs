@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use flowstone_config::Config;
-use flowstone_log::{MetaProperties, names};
+use flowstone_log::{MetaProperties, NotKraft, names};
 use flowstone_metadata::MetadataVersion;
 use flowstone_metadata::features::{KRAFT_VERSION, METADATA_VERSION};
 use flowstone_metadata::format::{
@@ -155,7 +155,8 @@ impl Format {
     ) -> anyhow::Result<()> {
         check_metadata_dir(config)?;
         let dirs = directories(config);
-        let metas = dirs.iter().map(|dir| read_meta(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+        let metas =
+            dirs.iter().map(|dir| read_meta(dir, config)).collect::<anyhow::Result<Vec<_>>>()?;
         let known = metas.iter().flatten().next().map(|meta| meta.cluster_id.clone());
         let cluster_id = self.cluster_id.clone().or(known).ok_or_else(|| {
             Failure::Usage(
@@ -413,7 +414,7 @@ pub struct Directory {
 pub fn examine(config: &Config) -> Vec<Directory> {
     let mut examined: Vec<Directory> = Vec::new();
     for path in directories(config) {
-        let meta = read_meta(&path);
+        let meta = read_meta(&path, config);
         let cluster = examined.iter().find_map(|dir| Some(&dir.meta.as_ref()?.cluster_id));
         let problem = match &meta {
             Err(error) => Some(format!("{error:#}")),
@@ -459,12 +460,16 @@ fn directories(config: &Config) -> Vec<PathBuf> {
     config.all_dirs().map(PathBuf::from).collect()
 }
 
-fn read_meta(dir: &Path) -> anyhow::Result<Option<MetaProperties>> {
+fn read_meta(dir: &Path, config: &Config) -> anyhow::Result<Option<MetaProperties>> {
     let path = dir.join(names::META_PROPERTIES);
     match fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| path.display().to_string()),
         Ok(text) => {
+            let has_log = Path::new(&config.metadata_dir).join(METADATA_LOG_DIR).exists();
+            if MetaProperties::began_with_zookeeper(&text) && !has_log {
+                bail!("{}: {NotKraft}", path.display());
+            }
             let meta = MetaProperties::decode(&text);
             Ok(Some(meta.with_context(|| path.display().to_string())?))
         }
