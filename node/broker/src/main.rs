@@ -317,15 +317,15 @@ fn configure_io(config: &Config, unlocked: &Unlocked) {
 }
 
 fn disk_blocking(dir: &str) -> flowstone_runtime::DiskBlocking {
-    use flowstone_host::{drive_queue, has_ext4_journal, mount};
+    use flowstone_host::{drive_queue, has_ext4_journal, is_on_software_raid, mount};
     let root = Root(PathBuf::from("/"));
     let dir = std::path::absolute(dir).map_or_else(|_| dir.into(), |it| it.display().to_string());
-    // Only writes on ext4 with a journal can block the shard. XFS refuses a write that would block,
-    // and io_uring then gives the write to a kernel worker.
+    // Of the file systems, only ext4 with a journal can block the shard. XFS refuses a write that would
+    // block, and io_uring then gives the write to a kernel worker. Software RAID blocks below either.
     let first_writes_block = has_ext4_journal(&root, &dir);
     let is_lazy = mount(&root, &dir).is_ok_and(|it| it.has("lazytime"));
     let queue = drive_queue(&root, &dir);
-    let all_writes_block = first_writes_block && !is_lazy;
+    let all_writes_block = first_writes_block && !is_lazy || is_on_software_raid(&root, &dir);
     flowstone_runtime::DiskBlocking { queue, first_writes_block, all_writes_block }
 }
 

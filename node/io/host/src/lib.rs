@@ -202,6 +202,24 @@ pub fn drives(root: &Root, dir: &str) -> Result<Vec<String>, String> {
     Ok(drives)
 }
 
+/// Whether a directory is on a mirrored or parity RAID of the kernel: md, or the same code below LVM. A write to a clean array
+/// waits until all members have noted that the array is in use.
+pub fn is_on_software_raid(root: &Root, dir: &str) -> bool {
+    block_device(root, dir).is_ok_and(|device| has_software_raid(root, &device))
+}
+
+fn has_software_raid(root: &Root, device: &str) -> bool {
+    let device = whole(root, device);
+    let level = root.text(&format!("{device}/md/level"));
+    let is_md = level.is_ok_and(|level| !matches!(level.as_str(), "raid0" | "linear"));
+    // The kernel does not show a device's target to other users than root. LVM gives the members of dm-raid this name.
+    let is_member = root.text(&format!("{device}/dm/name")).is_ok_and(|it| it.contains("_rimage_"));
+    let below = root.names(&format!("{device}/slaves"));
+    is_md
+        || is_member
+        || below.iter().any(|name| has_software_raid(root, &format!("{device}/slaves/{name}")))
+}
+
 /// The smallest queue of the drives below a directory: its number of requests, and the most bytes of one request.
 pub fn drive_queue(root: &Root, dir: &str) -> Option<(usize, usize)> {
     /// The size of one scatter-gather segment in the worst case, in which each page of a buffer
@@ -294,6 +312,15 @@ mod tests {
         assert_eq!(is_dir_encrypted(&root, "/data/a"), Ok(true));
         assert_eq!(is_dir_encrypted(&root, "/my disk/a"), Ok(true));
         assert_eq!(is_dir_encrypted(&root, "/database"), Ok(false));
+        for (file, text, is_raid) in [
+            ("md/level", "raid1", true),
+            ("md/level", "raid0", false),
+            ("dm/name", "vg-data", false),
+            ("dm/name", "vg-data_rimage_0", true),
+        ] {
+            write(&format!("/sys/dev/block/253:0/slaves/sdb/{file}"), text);
+            assert_eq!(is_on_software_raid(&root, "/data/a"), is_raid, "{text}");
+        }
         // ZFS shows no device.
         assert!(is_dir_encrypted(&root, "/pool/a").unwrap_err().contains("/sys/dev/block/0:40"));
         fs::remove_dir_all(&root.0).unwrap();
