@@ -69,7 +69,8 @@ class Product:
     def steps(self) -> dict[str, str]:
         """The values for the package's scripts."""
         install = f"/{PRIVATE}/install-module /{PRIVATE}/fips.so {OPENSSL_CONF}"
-        return {"INSTALL_MODULE": install, "REMOVE_MODULE": f"rm -f {OPENSSL_CONF}"} if self.module else {"INSTALL_MODULE": ":", "REMOVE_MODULE": ":"}
+        remove = f"rm -f {OPENSSL_CONF} {Path(OPENSSL_CONF).with_name('fips-module')}"
+        return {"INSTALL_MODULE": install, "REMOVE_MODULE": remove} if self.module else {"INSTALL_MODULE": ":", "REMOVE_MODULE": ":"}
 
 
 def output(*command: str | Path, cwd: Path = REPO, env: Mapping[str, str] | None = None) -> str:
@@ -146,8 +147,7 @@ class Tree:
 
 def unit(product: Product, name: str = "flowstone.service") -> str:
     """A service of the package."""
-    text = (HERE / "service" / name).read_text().replace("/doc/flowstone/", f"/doc/{product.name}/")
-    return text.replace("\nExecStart=", f"\nEnvironment=OPENSSL_CONF={OPENSSL_CONF}\nExecStart=") if product.module else text
+    return (HERE / "service" / name).read_text().replace("/doc/flowstone/", f"/doc/{product.name}/")
 
 
 def instance_unit(text: str) -> str:

@@ -30,7 +30,7 @@ flowstone topics create orders
 echo hello | flowstone produce orders
 test "$(flowstone consume orders --from beginning --exit)" = hello
 """
-# RHEL's OpenSSL refuses `fipsinstall`, so the module of the rpm cannot be activated there. The deb has the same programs and module.
+# The rpm uses the host's module on RHEL, which needs a kernel in FIPS mode. The deb has the same programs and module.
 WITHOUT_MODULE = "flowstone --version; test -s /usr/lib/flowstone/fips.so"
 SECONDS_MAX = 600
 

@@ -8,6 +8,7 @@ import subprocess
 import manual
 import pytest
 from fleet import Fleet
+from folders import PACKAGING
 from quick_build import BUILD, FOLDER, build
 from scratch_root import ScratchRoot
 from ssh_hosts import Hosts
@@ -16,6 +17,13 @@ APPROVED = "fips: approved (OpenSSL FIPS Provider 3.1.2, certificate #4985)"
 FORMAT = "runuser -u flowstone -- flowstone format --standalone -t $(flowstone random-uuid) -c /etc/flowstone/server.properties"
 RPM = "rpm --force-debian --nodeps"
 USES_MODULE = "grep -q /usr/lib/flowstone/fips.so /proc/$(systemctl show --value -p MainPID flowstone)/maps"
+# As on RHEL: the host's configuration activates a module, and openssl refuses fipsinstall.
+LIKE_RHEL = """
+mkdir /host; cp MODULE /host/fips.so; sh INSTALL_MODULE /host/fips.so /host/openssl.cnf; cat /host/openssl.cnf >/etc/ssl/openssl.cnf
+mv /usr/bin/openssl /host
+printf '#!/bin/sh\\n[ "$1" != fipsinstall ] || { echo This command is not enabled in this build >&2; exit 1; }\\nexec /host/openssl "$@"' >/usr/bin/openssl
+chmod +x /usr/bin/openssl
+"""
 ADD_TLS = """
 cd /etc/flowstone
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=localhost -addext subjectAltName=DNS:localhost -keyout node.pem -out ca.pem
@@ -69,6 +77,17 @@ def test_the_node_runs_with_the_module_and_only_with_it(packages, tmp_path, kind
 
         root.run(f"{remove} flowstone-fips")
         root.run("test ! -e /etc/flowstone/openssl.cnf; test ! -e /usr/lib/flowstone; test -e /var/lib/flowstone/data/meta.properties")
+
+
+def test_a_host_that_refuses_fipsinstall_runs_the_node_with_its_own_module(packages, tmp_path):
+    with ScratchRoot(tmp_path / "scratch") as root:
+        script, module = root.copy_in(PACKAGING / "fips/install-module"), root.copy_in(BUILD / "tools/fips/fips.so")
+        root.run(LIKE_RHEL.replace("INSTALL_MODULE", str(script)).replace("MODULE", str(module)))
+        root.run(f"{RPM} -i {root.copy_in(packages['flowstone-fips.rpm'])}")
+        root.run("test ! -e /etc/flowstone/openssl.cnf; grep -x any /etc/flowstone/fips-module; flowstone host check || [ $? != 78 ]")
+        root.run(f"{FORMAT}; systemctl start flowstone; flowstone topics create orders --partitions 1")
+        root.run(USES_MODULE.replace("/usr/lib/flowstone", "/host"))
+        root.run(f"{RPM} -e flowstone-fips; test ! -e /etc/flowstone/fips-module")
 
 
 def test_the_node_serves_a_tls_client_with_approved_ciphers_only(packages, tmp_path):

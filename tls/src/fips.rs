@@ -9,8 +9,21 @@ pub const IS_BUILD: bool = cfg!(feature = "fips");
 pub const EXIT_UNUSABLE: u8 = 78;
 /// The variable of the environment with which an operator accepts a module that is not on the list.
 pub const ACCEPTED_MODULE: &str = "FLOWSTONE_FIPS_MODULE";
+/// This file stands in for that variable. The package writes it on a host whose `openssl` cannot activate the package's module.
+pub const ACCEPTED_MODULE_FILE: &str = "/etc/flowstone/fips-module";
+/// The value that accepts whichever module is activated. The name of a vendor's module changes with its updates.
+const ANY_MODULE: &str = "any";
 /// The shortest salt of PBKDF2 that SP 800-132 approves.
 pub const SALT_BYTES_MIN: usize = 16;
+/// Each module takes a key or a password of this length, 112 bits. Some refuse shorter ones (SP 800-131A).
+pub const SECRET_BYTES_MIN: usize = 14;
+
+/// A key or a password that this module refuses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+#[error(
+    "the FIPS module refuses this secret, because it has fewer than {SECRET_BYTES_MIN} bytes; choose a longer one"
+)]
+pub struct ShortSecret;
 
 /// Validated modules: name, version, and the number of the certificate in NIST's CMVP.
 const CERTIFICATES: [(&str, &str, u32); 1] = [("OpenSSL FIPS Provider", "3.1.2", 4985)];
@@ -32,7 +45,7 @@ pub enum Unusable {
     /// It is missing, or was changed.
     #[error(
         "fips: the module cannot be loaded with {config} ({cause}); install the package flowstone-fips again, or set \
-         OPENSSL_CONF to a file that loads a FIPS module"
+         OPENSSL_CONF to a file that loads a FIPS module. On RHEL, boot the host in FIPS mode"
     )]
     NotLoaded {
         /// The configuration of OpenSSL.
@@ -64,7 +77,9 @@ impl Module {
         let listed = CERTIFICATES.iter().find(|listed| (listed.0, listed.1) == (&name, &version));
         let module = Self { name, version, certificate: listed.map(|listed| listed.2) };
         let title = format!("{} {}", module.name, module.version);
-        if listed.is_some() || accepted.map(str::trim) == Some(&title) {
+        if listed.is_some()
+            || accepted.map(str::trim).is_some_and(|it| it == title || it == ANY_MODULE)
+        {
             Ok(module)
         } else {
             Err(Unusable::NotListed(title))
@@ -121,6 +136,10 @@ mod tests {
         assert_eq!(
             said("Other", "3.0.7", "3.0.7", Some("Other 3.0.7")).unwrap(),
             "fips: enabled, module not on the certificate list (Other 3.0.7)"
+        );
+        assert_eq!(
+            said("Other", "3.0.7", "3.0.7-a1", Some("any\n")).unwrap(),
+            "fips: enabled, module not on the certificate list (Other 3.0.7 (3.0.7-a1))"
         );
     }
 }

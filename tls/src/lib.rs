@@ -27,7 +27,9 @@ mod trust;
 
 pub use certificates::name::printable;
 pub use certificates::store::StoreError;
-pub use crypto::{AesGcm, equal, fips_status, hex, hmac_sha256, pbkdf2_sha256, random, sha256};
+pub use crypto::{
+    AesGcm, check_secret, equal, fips_status, hex, hmac_sha256, pbkdf2_sha256, random, sha256,
+};
 pub use key_wrap::{RsaKeyError, RsaKeyPair};
 pub use names::{Names, OtherNames};
 pub use principal_rules::{InvalidRules, NoRuleApplies, PrincipalRules};

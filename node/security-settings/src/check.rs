@@ -1,5 +1,6 @@
 //! The checks of the security settings that a start makes, for `flowstone info`.
 
+use crate::delegation::Delegation;
 use crate::login::accounts::Accounts;
 use crate::login::settings::Logins;
 use crate::policy::source::Source;
@@ -11,6 +12,7 @@ use futures_lite::future::block_on;
 /// contacts no other server.
 pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     let tls = block_on(stored::load_for_start(config, Caller::Tool))?;
+    Delegation::check(config)?;
     Accounts::new(config)?;
     Source::read(config)?;
     for endpoint in config.listeners.iter().chain(&config.controller_listeners) {

@@ -1,5 +1,6 @@
 //! What a node knows about delegation tokens (KIP-48) from its configuration.
 
+use anyhow::Context;
 use flowstone_config::Config;
 use flowstone_controller::TokenLifetimes;
 use flowstone_tls::delegation::SecretKey;
@@ -16,6 +17,13 @@ pub struct Delegation {
 }
 
 impl Delegation {
+    /// Refuses a secret key that cannot sign.
+    pub fn check(config: &Config) -> anyhow::Result<()> {
+        const KEY: &str = "delegation.token.secret.key";
+        let key = config.server_text(KEY).map(str::trim).filter(|key| !key.is_empty());
+        key.map_or(Ok(()), |key| flowstone_tls::check_secret(key.as_bytes())).context(KEY)
+    }
+
     /// `None` without a secret key: there are no tokens then.
     pub fn of(config: &Config) -> Option<Self> {
         let ms = |key| {

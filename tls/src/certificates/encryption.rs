@@ -88,6 +88,7 @@ fn pbes2(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, Stor
         _ => return Err(StoreError::Unsupported("its encryption")),
     };
     let iv = asn1::sequence(&scheme, |fields| asn1::id(fields).and_then(|_| asn1::octets(fields)))?;
+    crypto::check_secret(password.as_bytes())?;
     cbc(cipher, &crypto::pbkdf2(hash, password.as_bytes(), &salt, iterations, key_bytes), &iv, data)
 }
 

@@ -20,6 +20,9 @@ pub enum StoreError {
         "the password of the private key is wrong; set ssl.key.password if the key has its own"
     )]
     WrongKeyPassword,
+    /// The FIPS module does not take the password.
+    #[error(transparent)]
+    ShortPassword(#[from] fips::ShortSecret),
     /// The private key is encrypted.
     #[error("a password is needed")]
     PasswordMissing,

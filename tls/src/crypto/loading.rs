@@ -1,13 +1,13 @@
 //! Loads the FIPS module into OpenSSL, lets it test itself, and asks for its name. The crate `openssl` lacks these calls.
 #![expect(unsafe_code, reason = "calls into libcrypto")]
 
-use crate::fips::{ACCEPTED_MODULE, Module, Unusable};
+use crate::fips::{ACCEPTED_MODULE, ACCEPTED_MODULE_FILE, Module, Unusable};
 use openssl::error::ErrorStack;
-use std::env;
 use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::ptr::{null, null_mut};
+use std::{env, fs};
 
 /// The package `flowstone-fips` writes this file. It is used if `OPENSSL_CONF` is not set.
 const PACKAGED_CONFIG: &str = "/etc/flowstone/openssl.cnf";
@@ -55,7 +55,9 @@ pub fn load() -> Result<Module, Unusable> {
     else {
         return Err(Unusable::Test("it does not tell its name and version"));
     };
-    Module::identify(name, version, &build, env::var(ACCEPTED_MODULE).ok().as_deref())
+    let of_file = || fs::read_to_string(ACCEPTED_MODULE_FILE).ok();
+    let accepted = env::var(ACCEPTED_MODULE).ok().or_else(of_file);
+    Module::identify(name, version, &build, accepted.as_deref())
 }
 
 /// The cause of the errors that OpenSSL has noted in this thread. It keeps none of a module that a configuration

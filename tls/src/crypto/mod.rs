@@ -22,7 +22,7 @@ pub(crate) mod signatures;
 use self::openssl as back_end;
 #[cfg(not(feature = "fips"))]
 use self::ring as back_end;
-use crate::fips::{Status, Unusable};
+use crate::fips::{ShortSecret, Status, Unusable};
 pub use aes_gcm::AesGcm;
 pub(crate) use aes_gcm::{NONCE_LEN, TAG_LEN};
 pub(crate) use algorithms::{Aead, Cipher, Hash, NotDecrypted};
@@ -36,6 +36,11 @@ use subtle::ConstantTimeEq;
 /// crate, and ends if it fails.
 pub fn fips_status() -> Result<Status<'static>, &'static Unusable> {
     back_end::module().map(Status)
+}
+
+/// Whether HMAC and PBKDF2 take this key or password. Call it for each one from outside: their own failure ends the process.
+pub fn check_secret(secret: &[u8]) -> Result<(), ShortSecret> {
+    if back_end::takes_secret(secret) { Ok(()) } else { Err(ShortSecret) }
 }
 
 /// Compares secrets in a time that depends on their lengths only.

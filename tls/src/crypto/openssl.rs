@@ -5,7 +5,7 @@ use super::algorithms::{Cipher, Hash, NotDecrypted};
 pub use super::libcrypto_aead::RecordKey;
 use super::loading;
 use super::signatures::named;
-use crate::fips::{Module, Unusable};
+use crate::fips::{Module, SALT_BYTES_MIN, SECRET_BYTES_MIN, Unusable};
 use openssl::hash::Hasher;
 use openssl::pkey::PKey;
 use openssl::sign::Signer;
@@ -76,6 +76,14 @@ fn try_digest(hash: Hash, parts: &[&[u8]]) -> Tried {
     let mut hasher = Hasher::new(named(hash))?;
     parts.iter().try_for_each(|part| hasher.update(part))?;
     Ok(hasher.finish()?.to_vec())
+}
+
+pub fn takes_secret(secret: &[u8]) -> bool {
+    ensure_loaded();
+    let salt = [0; SALT_BYTES_MIN];
+    secret.len() >= SECRET_BYTES_MIN
+        || try_hmac(Hash::Sha256, secret, b"").is_ok()
+            && try_pbkdf2(Hash::Sha256, secret, &salt, 1000, 32).is_ok()
 }
 
 pub fn hmac(hash: Hash, key: &[u8], message: &[u8]) -> Vec<u8> {

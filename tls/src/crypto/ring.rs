@@ -54,6 +54,10 @@ pub fn digest(hash: Hash, parts: &[&[u8]]) -> Vec<u8> {
     context.finish().as_ref().to_vec()
 }
 
+pub const fn takes_secret(_secret: &[u8]) -> bool {
+    true
+}
+
 pub fn hmac(hash: Hash, key: &[u8], message: &[u8]) -> Vec<u8> {
     let algorithm = match hash {
         Hash::Sha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,

@@ -8,6 +8,7 @@ pub use super::scram_decoys::Decoys;
 pub use super::scram_server::{Challenged, ClientFirst, LoggedIn};
 
 use crate::crypto::{self, Hash};
+use crate::fips::ShortSecret;
 use std::fmt;
 use std::num::NonZeroU32;
 use thiserror::Error;
@@ -127,6 +128,9 @@ pub enum ScramError {
         "the server asks for {0} iterations; {ITERATIONS_MIN} to {ITERATIONS_MAX} are accepted"
     )]
     Iterations(u32),
+    /// The own password cannot be used.
+    #[error("the SCRAM password: {0}")]
+    Password(#[from] ShortSecret),
 }
 
 /// A random number of 130 bits in letters and digits, for a nonce or a salt. Kafka's look the same.

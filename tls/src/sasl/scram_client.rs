@@ -51,6 +51,7 @@ impl Greeting {
             return Err(ScramError::Iterations(iterations.get()));
         }
 
+        crypto::check_secret(password.as_bytes())?;
         let hash = self.mechanism.hash();
         let salted = self.mechanism.salted(password, &decode(salt)?, iterations);
         let client_key = crypto::hmac(hash, &salted, b"Client Key");

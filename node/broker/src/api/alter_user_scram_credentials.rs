@@ -8,13 +8,14 @@ use flowstone_controller::{
     ApiError, ScramDeletion, ScramMechanism, ScramUpsertion, alter_user_scram_credentials,
 };
 use flowstone_security::audit::changes::{change, listed};
+use flowstone_tls::check_secret;
 use flowstone_tls::scram::{Credential, Mechanism};
 use flowstone_wire::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use flowstone_wire::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use flowstone_wire::messages::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
 };
-use flowstone_wire::string;
+use flowstone_wire::{ErrorCode, string};
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU32;
 
@@ -24,6 +25,11 @@ impl Respond for AlterUserScramCredentialsRequest {
         request: Self,
         Call { broker, .. }: Call<'_>,
     ) -> AlterUserScramCredentialsResponse {
+        let is_taken = |asked: &ScramCredentialUpsertion| check_secret(&asked.salted_password);
+        if let Err(why) = request.upsertions.iter().try_for_each(is_taken) {
+            let refusal = Refusal::new(ErrorCode::UnacceptableCredential, why.to_string());
+            return refuse_all(&request, 0, &refusal);
+        }
         let deletions = request.deletions.iter().map(|asked| ScramDeletion {
             user: asked.name.to_string(),
             mechanism: asked.mechanism,

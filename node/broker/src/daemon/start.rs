@@ -32,6 +32,7 @@ use flowstone_runtime::{
 };
 use flowstone_security::audit::Way;
 use flowstone_security::audit::writer::Writer;
+use flowstone_security::delegation::Delegation;
 use flowstone_security::login::accounts::Accounts;
 use flowstone_security::policy::decisions::Decisions;
 use flowstone_security::policy::source::Source;
@@ -253,6 +254,7 @@ impl Boot {
         let mut told = Box::pin(termination());
         let told_early = poll_once(&mut told).await.is_some();
         let tls = stored::load_for_start(&self.config, stored::Caller::Shard).await?;
+        Delegation::check(&self.config)?;
         let accounts = Accounts::new(&self.config)?;
         if let Some(Err(why)) = &self.accounts.get_or_init(|| accounts).to_brokers {
             warn!("cannot connect to other brokers: {why}");

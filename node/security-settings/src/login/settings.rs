@@ -214,6 +214,9 @@ fn method(config: &Config, listener: &str, mechanism: SaslMechanism) -> anyhow::
     let for_controllers = config.controller_listeners.iter().any(|it| it.listener == listener);
     let own = module.filter(|_| for_controllers);
     let own = own.and_then(|module| Account::new(account::Mechanism::Scram(hash), &module).ok());
+    if let Some(account) = &own {
+        flowstone_tls::check_secret(account.password.as_bytes()).context("the SCRAM password")?;
+    }
     Ok(Method::Scram(Box::new(Scram {
         mechanism: hash,
         nodes: own.map(|account| NodesUser::new(hash, account)),

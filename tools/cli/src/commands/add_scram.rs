@@ -45,6 +45,7 @@ impl Providers {
             let why = "the password is a reference, but the node's file is missing, or its config.providers lacks this provider";
             return Err(why.to_owned());
         }
+        flowstone_tls::check_secret(password.as_bytes()).map_err(|why| why.to_string())?;
         Ok(password)
     }
 }
@@ -117,6 +118,7 @@ pub fn credential(text: &str, providers: &Providers) -> Result<UserScramCredenti
         (None, Some(salted)) => {
             let salt = given_salt.ok_or("saltedpassword needs salt")?;
             let salted = bytes("saltedpassword", salted)?;
+            flowstone_tls::check_secret(&salted).map_err(|why| why.to_string())?;
             Credential::of_salted(mechanism, &salted, &salt, iterations)
         }
         (None, None) => return Err("password is missing".to_owned()),

@@ -102,6 +102,7 @@ impl Users {
 impl Set {
     fn run(&self, common: &Common) -> anyhow::Result<()> {
         let password = password(self.password_file.as_deref())?;
+        flowstone_tls::check_secret(password.as_bytes())?;
         let mut cluster = common.connect()?;
         let existing = describe(&mut cluster, Some(&self.user))?;
         // The old password must not stay valid with another mechanism.
