@@ -227,18 +227,21 @@ def push(release: Release) -> None:
         results.write(f"checksums={release.files / CHECKSUMS}\nimage={image_name()}\ndigest={digest}\n")
 
 
-def notes(release: Release, digest: str) -> str:
+def notes(release: Release, digest: str, is_attested: bool) -> str:
     """The section of the changelog, with links into the tag's source, and the commands that check a download."""
     source, repository = f"{repository_url()}/blob/{release.tag}", variable("GITHUB_REPOSITORY")
     changes = re.sub(r"\]\((?![a-z]+:|#)", f"]({source}/", release.changes)
-    return f"""{changes}
+    text = f"""{changes}
 
 [Install]({source}/docs/install.md) the packages, or [upgrade]({source}/docs/upgrade.md). The image is for x86-64 and ARM:
 
 ```
 docker pull {image_name()}:{release.version}    # {digest}
 ```
-
+"""
+    if not is_attested:
+        return text
+    return f"""{text}
 These commands check that the workflow of this repository has built a file or the image:
 
 ```
@@ -248,12 +251,13 @@ gh attestation verify oci://{image_name()}:{release.version} --repo {repository}
 """
 
 
-def publish(release: Release, digest: str, attestation: Path) -> None:
+def publish(release: Release, digest: str, attestation: str) -> None:
     """Nothing is visible until all files are uploaded. The release comes last, so a published release is complete."""
     latest = is_latest(release.tag, published_tags(release))
-    shutil.copyfile(attestation, release.files / ATTESTATION)
+    if attestation:
+        shutil.copyfile(attestation, release.files / ATTESTATION)
     flags = ["--draft", "--verify-tag", f"--title=Flowstone {release.version}", f"--prerelease={release.is_prerelease}".lower()]
-    gh_release("create", release.tag, *sorted(release.files.iterdir()), *flags, f"--notes={notes(release, digest)}")
+    gh_release("create", release.tag, *sorted(release.files.iterdir()), *flags, f"--notes={notes(release, digest, bool(attestation))}")
     for tag in [release.version, "latest"] if latest else [release.version]:
         copy_image(f"docker://{image_name()}@{digest}", f":{tag}")
     print(gh_release("edit", release.tag, "--draft=false", f"--latest={latest}".lower()), end="")
@@ -269,7 +273,7 @@ def main(words: list[str]) -> None:
     steps.add_parser("push")
     last = steps.add_parser("publish")
     last.add_argument("--digest", required=True, help="the digest of the image, from `push`")
-    last.add_argument("--attestation", type=Path, required=True, help="the Sigstore bundle that attests the files")
+    last.add_argument("--attestation", required=True, help="the Sigstore bundle that attests the files; empty if the repository cannot attest")
     asked = parser.parse_args(words)
     release = release_of(variable("GITHUB_REF_NAME"), REPO, asked.files)
     if asked.step == "build":

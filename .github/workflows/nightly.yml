@@ -34,10 +34,12 @@ jobs:
     container:
       image: rust:1.100-bookworm
       # The tests need io_uring, loop devices, network namespaces, and a file system that is no overlay.
-      options: --init --privileged --volume /dev:/dev --volume /build
+      options: --init --privileged --volume /dev:/dev --volume /build --volume /usr/local/lib/android:/unused/android --volume /usr/share/dotnet:/unused/dotnet
     env:
       FLOWSTONE_BUILD: /build
     steps:
+      # GitHub promises only 14 GB of disk, and the runner's image has SDKs that no test uses.
+      - run: find /unused -mindepth 2 -delete
       - uses: actions/checkout@v5
         with:
           # The tests of upgrades build earlier releases.

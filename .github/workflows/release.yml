@@ -87,11 +87,14 @@ jobs:
           merge-multiple: true
       - id: push
         run: python3 packaging/release.py push
+      # Only GitHub Enterprise Cloud attests in a private repository. There, set the repository's variable ATTEST to true.
       - id: attest-files
+        if: ${{ !github.event.repository.private || vars.ATTEST == 'true' }}
         uses: actions/attest@v4
         with:
           subject-checksums: ${{ steps.push.outputs.checksums }}
-      - uses: actions/attest@v4
+      - if: steps.attest-files.outcome == 'success'
+        uses: actions/attest@v4
         with:
           subject-name: ${{ steps.push.outputs.image }}
           subject-digest: ${{ steps.push.outputs.digest }}

@@ -98,9 +98,9 @@ class Workflow:
         self.step("push")
         return dict(line.split("=", 1) for line in (self.folder / "outputs").read_text().splitlines())
 
-    def publish(self, digest):
+    def publish(self, digest, is_attested=True):
         """The arguments of `gh release create` and of `gh release edit`."""
-        self.step("publish", DIGEST=digest, ATTESTATION=self.folder / "bundle.json")
+        self.step("publish", DIGEST=digest, ATTESTATION=self.folder / "bundle.json" if is_attested else "")
         return [json.loads((self.folder / f"{command}.json").read_text()) for command in ("create", "edit")]
 
 
@@ -166,6 +166,14 @@ def test_a_tag_becomes_a_release_and_an_image_for_both_processors(workflow, regi
     assert urls(run.files / "flowstone-fips_0.10.0_arm64.cdx.json") == ["pkg:cargo/openssl@1.0.0"]
     of_debian = ["pkg:deb/debian/bash@5.2-2%2Bb1?arch=amd64", "pkg:deb/debian/zlib1g@1:1.2?arch=amd64"]
     assert urls(run.files / "flowstone-image_0.10.0_amd64.cdx.json") == ["pkg:cargo/ring@1.0.0", *of_debian]
+
+
+def test_a_repository_that_cannot_attest_gets_its_release(workflow):
+    run = workflow("0.10.0")
+    run.build()
+    words, _ = run.publish(run.push()["digest"], is_attested=False)
+    assert not (run.files / release.ATTESTATION).exists()
+    assert "gh attestation verify" not in words[-3]
 
 
 @pytest.mark.parametrize(("version", "other", "flag"), [("0.10.0-rc.1", "v0.9.0", "--prerelease=true"), ("0.9.1", "v0.10.0", "--prerelease=false")])
