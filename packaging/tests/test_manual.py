@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.whole, pytest.mark.timeout(900), manual.needs_hosts]
 
 
 def test_a_host_takes_few_commands():
-    steps = [block(words) for words in ("scp ", "host tune", "disk prepare", "quorum add", "--readiness")]
+    steps = [block(words) for words in ("scp ", "process.roles", "disk prepare", "quorum add", "--readiness")]
     script = re.sub(r"<<END.*?^END", "", "".join(steps), flags=re.M | re.S)
     assert len(re.findall(r"\n|;|&&", script)) <= COMMANDS_MAX
 
@@ -24,7 +24,7 @@ def test_the_manual_leads_to_a_secured_and_monitored_cluster(tmp_path):
         hosts.run(block("create-secrets"))
         for number in hosts.servers:
             hosts.run(of_host(number, block("scp ")))
-            hosts.run(over_ssh(number, of_host(number, block("host tune") + block("--scram-users" if number == 1 else "quorum add"))))
+            hosts.run(over_ssh(number, of_host(number, block("process.roles") + block("--scram-users" if number == 1 else "quorum add"))))
         hosts.run(block("users set admin"))
         manual.connect(hosts)
         assert hosts.servers[2].run("flowstone cluster quorum").count("voter") == 2
