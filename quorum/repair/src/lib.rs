@@ -36,6 +36,7 @@ pub use error::{Candidate, PlanError};
 pub use flowstone_controller::REPAIR_PENDING_KEY;
 pub use inspect::{InspectError, inspect};
 pub use install::{InstallError, Step, install, raise_log_starts};
+pub use metadata_log::read_image;
 pub use placement::Outcome;
 pub use plan::{LogStart, PartitionChange, Plan, plan};
 pub use saved::{

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use flowstone_log::End;
 use flowstone_metadata::features::METADATA_VERSION;
+use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_metadata::log::LogError;
 use flowstone_metadata::records::AbortTransactionRecord;
 use flowstone_metadata::{Image, LoadError, Loader, snapshot_file};
@@ -11,7 +12,7 @@ use flowstone_raft::SnapshotId;
 use flowstone_raft::control::KraftVoters;
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
-use crate::disk::{Directory, segments_from};
+use crate::disk::{Directory, Disk, segments_from};
 use crate::inspect::InspectError;
 use crate::salvage;
 use crate::saved::Metadata;
@@ -71,6 +72,15 @@ pub fn snapshot(
     let mut file = BytesMut::new();
     snapshot_file::write(image, id, time, quorum, time, |part| file.extend_from_slice(&part))?;
     Ok(file.freeze())
+}
+
+/// The metadata that a node has in `metadata_dir`, with the records that are not committed yet. The node may run.
+pub fn read_image(disk: &dyn Disk, metadata_dir: &str) -> Result<Image, InspectError> {
+    let dir = Directory::open(disk, metadata_dir)?.child(METADATA_LOG_DIR)?;
+    let metadata = read(&dir, Offset::ZERO, LeaderEpoch(i32::MAX))?;
+    let loaded = snapshot_file::read(&metadata.snapshot);
+    let unreadable = |error| InspectError::Metadata { path: dir.path.clone(), error };
+    Ok(loaded.map_err(unreadable)?.1)
 }
 
 /// Reads the newest snapshot that is whole, and the batches after it. The log was flushed below `flushed`.

@@ -132,7 +132,7 @@ enum Command {
     /// Copy topics to another cluster, and fail over to it
     #[command(subcommand)]
     Mirror(commands::mirror::Mirror),
-    /// Check whether Flowstone can replace Apache Kafka on a node
+    /// Check a node before Flowstone replaces Apache Kafka, and before the way back
     #[command(subcommand)]
     Migration(migration::Migration),
     /// Back up topics to a directory or to S3, and restore them

@@ -20,7 +20,7 @@ pub mod zookeeper;
 use flowstone_config::{Config, Endpoint, SaslMechanism, properties};
 
 pub use settings::Settings;
-pub use variables::unquoted;
+pub use variables::{JVM_OPTIONS, SECURITY_OPTIONS, unquoted};
 use variables::{JvmFiles, Variables};
 pub use volumes::check_directories;
 

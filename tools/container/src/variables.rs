@@ -11,7 +11,7 @@ const BITNAMI_PREFIX: &str = "KAFKA_CFG_";
 /// Variables with these prefixes were meant for Kafka or its JVM.
 const NAMED_PREFIXES: [&str; 6] = [PREFIX, "CONFLUENT_", "JMX_", "JAVA_", "JDK_", "EXTRA_ARGS"];
 /// The variables whose words become options of Kafka's JVM.
-const JVM_OPTIONS: [&str; 6] = [
+pub const JVM_OPTIONS: [&str; 6] = [
     "KAFKA_OPTS",
     "KAFKA_HEAP_OPTS",
     "KAFKA_JVM_PERFORMANCE_OPTS",
@@ -22,7 +22,7 @@ const JVM_OPTIONS: [&str; 6] = [
 const JAAS_OPTION: &str = "-Djava.security.auth.login.config=";
 const KRB5_OPTION: &str = "-Djava.security.krb5.conf=";
 /// Options of the JVM that restrict algorithms, certificates or code.
-const SECURITY_OPTIONS: [&str; 8] = [
+pub const SECURITY_OPTIONS: [&str; 8] = [
     "-Djava.security.properties",
     "-Djava.security.manager",
     "-Djava.security.policy",

@@ -21,7 +21,7 @@ use crate::Common;
 use crate::failure::Failure;
 use crate::output::done;
 use confirm::ConfirmRepair;
-pub use node::{StoppedNode, write_private};
+pub use node::{Files, StoppedNode, write_private};
 
 const BACKUP_EXAMPLES: &str = "\
 Examples:

@@ -1,12 +1,14 @@
-//! The log directories of a Kafka node, and what a flush costs there. Kafka does not flush by default, and Flowstone does.
+//! The log directories of a Kafka node: their segments, and what a flush costs there. Kafka does not flush by default, and Flowstone does.
 
-use std::fs::{self, File};
+use std::fs::{self, DirEntry, File};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use flowstone_config::Config;
+use flowstone_health::judge;
 use flowstone_log::names;
 use rustix::fs::{Mode, OFlags};
 
@@ -29,6 +31,7 @@ pub fn check(config: &Config) -> Vec<Finding> {
     }
     let dirs: Vec<String> = config.all_dirs().cloned().collect();
     findings.extend(dirs.iter().filter_map(|dir| old_journal(dir)));
+    findings.push(old_formats(&config.data_dirs));
     findings.extend(dirs.iter().map(|dir| flush(dir)));
     findings.push(host::write_cache(&Root(PathBuf::from("/")), &dirs));
     findings
@@ -42,6 +45,38 @@ fn old_journal(dir: &str) -> Option<Finding> {
                   Move the files out of the directory.";
     let has_journal = files.any(|name| name.to_string_lossy().starts_with(names::JOURNAL));
     has_journal.then(|| Finding::new("journal", State::Wrong, found, advice))
+}
+
+/// Kafka serves the message formats 0 and 1, and Flowstone does not. They come before format 2 in a log, so the first batch of
+/// each segment tells.
+fn old_formats(dirs: &[String]) -> Finding {
+    let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut partitions = Vec::new();
+    for partition in dirs.iter().flat_map(|dir| entries(Path::new(dir))) {
+        let name = partition.file_name().display().to_string();
+        let is_old = |file: DirEntry| has_old_format(&file.path());
+        if names::parse_partition_dir(&name).is_some() && entries(&partition.path()).any(is_old) {
+            partitions.push(name);
+        }
+    }
+    partitions.sort();
+    let good = "no segment begins with message format 0 or 1";
+    let advice = "Flowstone cannot serve records of message format 0 or 1. Let retention remove their segments, \
+                  or copy the topic's records to a new topic with a consumer and a producer.";
+    judge("message formats", State::Wrong, &partitions, good, advice)
+}
+
+/// A file that retention has just deleted has none. The check of the rights names one that cannot be opened.
+fn has_old_format(file: &Path) -> bool {
+    /// In all formats, an offset of 8 bytes is followed by a length of 4 bytes, 4 other bytes, and the format's number.
+    const LENGTH: Range<usize> = 8..12;
+    const MAGIC: usize = 16;
+    let mut start = [0; MAGIC + 1];
+    let is_segment = file.extension().is_some_and(|it| it == "log");
+    let is_read =
+        is_segment && File::open(file).and_then(|it| it.read_exact_at(&mut start, 0)).is_ok();
+    // A preallocated segment has only zeros.
+    is_read && start[LENGTH] != [0; 4] && start[MAGIC] < 2
 }
 
 fn flush(dir: &str) -> Finding {
@@ -70,4 +105,28 @@ fn flush_time(dir: &str) -> io::Result<Duration> {
     }
     times.sort();
     Ok(times[FLUSHES / 2])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_with_an_old_message_format_is_named() {
+        let dir = std::env::temp_dir().join(format!("flowstone-formats-{}", std::process::id()));
+        let write = |partition: &str, base: u8, length: u8, magic: u8| {
+            let start = [0, 0, 0, 0, 0, 0, 0, base, 0, 0, 0, length, 0, 0, 0, 0, magic];
+            fs::create_dir_all(dir.join(partition)).unwrap();
+            fs::write(dir.join(format!("{partition}/{base:020}.log")), start).unwrap();
+        };
+        let found = || old_formats(&[dir.display().to_string()]);
+        write("new-0", 0, 59, 2);
+        write("preallocated-0", 0, 0, 0);
+        write("old-0", 10, 59, 2);
+        assert_eq!(found().state, State::Good);
+        write("old-0", 0, 25, 1);
+        write("older-3", 0, 17, 0);
+        assert_eq!((found().state, found().found), (State::Wrong, "old-0, older-3".to_owned()));
+        fs::remove_dir_all(&dir).unwrap();
+    }
 }

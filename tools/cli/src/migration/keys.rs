@@ -1,5 +1,7 @@
 //! The keys of a Kafka node, and the files that they name.
 
+use std::net::IpAddr;
+
 use flowstone_config::properties::{self, Property};
 use flowstone_config::{Config, File, Loaded, Place, Problem, Treatment, server_key};
 use flowstone_health::judge;
@@ -32,6 +34,7 @@ pub fn check(name: &str, bytes: &[u8]) -> (Option<Config>, Vec<Finding>) {
         Finding::new("keys", state, warning, "")
     }));
     findings.extend(files(&config));
+    findings.push(monitoring(&config));
     (Some(config), findings)
 }
 
@@ -61,9 +64,28 @@ pub fn is_ignored_plugin(name: &str, value: &str) -> bool {
 fn plugins(lines: &[Property]) -> Finding {
     let ignored = lines.iter().filter(|it| is_ignored_plugin(&it.key, &it.value));
     let ignored: Vec<String> = ignored.map(|it| format!("{}={}", it.key, it.value)).collect();
-    let good = "no plugin is ignored. Prometheus takes the place of JMX";
-    let advice = "Flowstone loads no Java class, and has no JMX. See \"Missing features\" in docs/differences.md.";
+    let good = "no plugin is ignored";
+    let advice = "Flowstone loads no Java class. See \"Missing features\" in docs/differences.md.";
     judge("plugins", State::Warning, &ignored, good, advice)
+}
+
+/// Flowstone has no JMX, and runs no Java agent. So a monitor of Kafka loses the node.
+fn monitoring(config: &Config) -> Finding {
+    const CHECK: &str = "monitoring";
+    let is_loopback =
+        |host: &str| host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
+    let found = match &config.metrics_address {
+        None => "JMX ends, and Flowstone would serve no metrics".to_owned(),
+        Some((host, port)) if is_loopback(host) => {
+            format!("JMX ends, and Flowstone would serve its metrics only on {host}:{port}")
+        }
+        Some((_, port)) => {
+            return Finding::good(CHECK, format!("JMX ends. Prometheus can scrape port {port}"));
+        }
+    };
+    let advice =
+        "No monitor on another host would see the node. See \"Monitoring\" in docs/migration.md.";
+    Finding::new(CHECK, State::Warning, found, advice)
 }
 
 /// Opens the keystores, JAAS lines, policies and the keys of the tiered store, as a start does.
@@ -92,11 +114,22 @@ mod tests {
 
     const NODE: &str = "process.roles=broker\nnode.id=1\ncontroller.quorum.voters=9@localhost:9093\n\
                         controller.listener.names=CONTROLLER\n\n# The data.\nlog.dirs=/none\nnum.io.threads=16\n";
+    const MONITORED: &str = "flowstone.metrics.listener=0.0.0.0:9644";
 
     fn not_good(more: &str) -> (bool, Vec<(&'static str, State, String)>) {
-        let (config, findings) = check("f", format!("{NODE}{more}").as_bytes());
+        let (config, findings) = check("f", format!("{NODE}{more}\n{MONITORED}").as_bytes());
         let findings = findings.into_iter().filter(|it| it.state != State::Good);
         (config.is_some(), findings.map(|it| (it.check, it.state, it.found)).collect())
+    }
+
+    #[test]
+    fn metrics_that_no_other_host_reaches_are_a_warning() {
+        let state = |line: &str| {
+            let (config, _) = check("f", format!("{NODE}{line}").as_bytes());
+            monitoring(&config.unwrap()).state
+        };
+        let states = ["", "flowstone.metrics.listener=", MONITORED].map(state);
+        assert_eq!(states, [State::Warning, State::Warning, State::Good]);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use flowstone_batch::Codec;
 use flowstone_client::NewTopic;
@@ -36,6 +36,8 @@ Examples:
 It writes to the topic __remote_log_metadata, and does not change the store. It may be repeated.
 If the topic is missing, it is created as the keys rlmm.config.remote.log.metadata.topic.* of the file describe it.";
 
+const NOT_EXPORTED: &str = "Apache Kafka would skip tiered records. Run `flowstone tiered export`";
+
 /// The records in one batch. Most have under 200 bytes.
 const RECORDS_AT_ONCE: usize = 200;
 
@@ -45,6 +47,9 @@ const RECORDS_AT_ONCE: usize = 200;
 pub struct Export {
     #[command(flatten)]
     store: StoreOption,
+    /// Write nothing, and fail if Kafka would not know the store as it is
+    #[arg(long)]
+    check: bool,
 }
 
 /// The state of each segment that Kafka knows of one partition.
@@ -65,6 +70,7 @@ impl Export {
             bail!("the export would be incomplete: {}", hidden.found);
         }
         if !cluster.topics().contains_key(TOPIC) {
+            ensure!(!self.check, "there is no topic {TOPIC}. {NOT_EXPORTED}");
             block_on(cluster.create_topic(&self.new_topic()?))?;
         }
         let places = cluster.topic_soon(TOPIC)?.indices();
@@ -80,6 +86,8 @@ impl Export {
                 let states = known.remove(&inventory.id);
                 let difference =
                     Difference::of(&layout.name, inventory, &states.unwrap_or_default())?;
+                let is_due = self.check && !difference.values.is_empty();
+                ensure!(!is_due, "{TOPIC} is outdated for {}-{index}. {NOT_EXPORTED}", layout.name);
                 for values in difference.values.chunks(RECORDS_AT_ONCE) {
                     let record = Outgoing { timestamp: clock().0, ..Outgoing::default() };
                     let batch = values

@@ -163,7 +163,7 @@ fn as_owner_of<T>(dir: &str, work: impl FnOnce() -> io::Result<T>) -> io::Result
 }
 
 /// This host's file system.
-struct Files;
+pub struct Files;
 
 impl Disk for Files {
     fn list(&self, dir: &str) -> Result<Vec<Entry>, DiskError> {
