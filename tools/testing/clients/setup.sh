@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos chromium jars applications omb aiven python lint librdkafka node go takeover deny valgrind profdata perf inferno xfs faketime network image containers packages repository package-tests release-tests ansible login machine arm promtool fips released seaweedfs minio
+#   base kcat kerberos chromium jars older-jars applications omb aiven python lint librdkafka node go takeover deny valgrind profdata perf inferno xfs faketime network image containers packages repository package-tests release-tests ansible login machine arm promtool fips released seaweedfs minio
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -63,8 +63,8 @@ declare_packages() {
       chromium)
         want chromium "a browser for the console's pages" chromium --version
         want chromium-driver "clicks and types in that browser" chromedriver --version ;;
-      jars | omb | aiven)
-        want openjdk-17-jdk-headless "Kafka's own tools" javac -version
+      jars | older-jars | omb | aiven)
+        want default-jdk-headless "Kafka's own tools" javac -version
         want maven "fetches Kafka by name from Maven Central" mvn --version ;;
       applications) want postgresql "the database that Debezium reads" compgen -G '/usr/lib/postgresql/*/bin/initdb' ;;
       python)
@@ -148,6 +148,16 @@ bring_jars() {
   copy_jars "$clients/kafka/libs-3.9" -Dkafka.version=3.9.1
   copy_jars "$clients/kafka/libs-4.4" -Dkafka.version=4.4.0
   javac -nowarn -proc:none -d "$clients/kafka/runner" -cp "$clients/kafka/libs/*" "$here"/kafka/*.java
+  mark_done "$stamp"
+}
+
+bring_older-jars() {
+  local versions=(4.0.2 4.1.2 4.2.1) version
+  local stamp=older-jars-$(sum_of "$here/kafka/pom.xml" <(echo "${versions[@]}"))
+  done_before "$stamp" && return
+  say "the jars of Apache Kafka ${versions[*]} from Maven Central into $clients/older-kafka"
+  rm -rf "$clients/older-kafka"
+  for version in "${versions[@]}"; do copy_jars "$clients/older-kafka/libs-${version%.*}" "-Dkafka.version=$version"; done
   mark_done "$stamp"
 }
 

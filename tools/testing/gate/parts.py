@@ -248,7 +248,7 @@ def kafka(run: Run) -> None:
 
 
 def crash(run: Run) -> None:
-    run.step(setup("kcat", "jars", "python", "go", "seaweedfs", "minio", *([] if IS_QUICK else ["released"])))
+    run.step(setup("kcat", "jars", "python", "go", "seaweedfs", "minio", *([] if IS_QUICK else ["released", "older-jars"])))
     run.step(PROGRAMS)
     run.steps("Kills, migrations and upgrades under load", by_function(slow(), "crash"))
 
