@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use flowstone_launcher::Process;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 
 use crate::broker::{Broker, PATIENCE, until};
 use crate::{NO_VALGRIND, callgrind};
@@ -20,6 +20,21 @@ const ALLOCATORS: [&str; 3] = ["__rust_alloc", "__rust_alloc_zeroed", "__rust_re
 /// The caches of a Xeon core: 32 KiB each for code and data, and 1 MiB behind them.
 const CACHES: [&str; 4] =
     ["--cache-sim=yes", "--I1=32768,8,64", "--D1=32768,8,64", "--LL=1048576,16,64"];
+
+/// The variable that names another `flowstoned` than the one beside this program.
+const OTHER_DAEMON: &str = "FLOWSTONED";
+
+/// Without these keys, a time includes the first use of each page.
+const TOUCHED_MEMORY: [&str; 2] =
+    ["--set=flowstone.memory.bytes=268435456", "--set=flowstone.memory.pretouch=true"];
+
+/// Callgrind slows the nodes about a hundredfold, and not their clocks. With these keys, the timers
+/// of replication fire about as often for each request as at full speed.
+const SLOW_TIMERS: [&str; 3] = [
+    "--set=replica.fetch.wait.max.ms=50000",
+    "--set=replica.lag.time.max.ms=3000000",
+    "--set=replica.socket.timeout.ms=3000000",
+];
 
 /// What callgrind has counted. The misses are 0 unless it simulates the caches.
 #[derive(Clone, Copy, Default)]
@@ -68,15 +83,11 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Starts one node of the `flowstoned` beside this program.
+    /// Starts one node.
     pub fn single(run: Run) -> Result<Self> {
         let mut keys = vec!["--set=flowstone.metrics.listener="];
         if matches!(run, Run::Natively) {
-            // Otherwise the time includes the first use of each page.
-            keys.extend([
-                "--set=flowstone.memory.bytes=268435456",
-                "--set=flowstone.memory.pretouch=true",
-            ]);
+            keys.extend(TOUCHED_MEMORY);
         }
         let mut daemon = Self::start("single", run, &keys)?;
         daemon.address = daemon.process.ready(PATIENCE)?.listener("PLAINTEXT");
@@ -84,16 +95,23 @@ impl Daemon {
         Ok(daemon)
     }
 
-    /// Starts a cluster of three nodes. They are slow under callgrind, so none takes another for failed.
-    pub fn cluster(run: Run) -> Result<Self> {
-        let keys = [
+    /// Starts a cluster of three nodes with so many shards each. They are slow under callgrind, so
+    /// none takes another for failed.
+    pub fn cluster(run: Run, shards: usize) -> Result<Self> {
+        let shards = format!("--set=flowstone.shards={shards}");
+        let mut keys = vec![
             "--nodes=3",
+            &shards,
             "--set=flowstone.silence.ms=0",
             "--set=broker.session.timeout.ms=120000",
             "--set=controller.quorum.fetch.timeout.ms=20000",
             "--set=controller.quorum.election.timeout.ms=5000",
             "--set=offsets.topic.num.partitions=1",
         ];
+        match run {
+            Run::Natively => keys.extend(TOUCHED_MEMORY),
+            Run::UnderCallgrind | Run::WithCaches => keys.extend(SLOW_TIMERS),
+        }
         let mut daemon = Self::start("cluster", run, &keys)?;
         for node in ["node1", "node2", "node3"] {
             let pid = until("the node runs", || {
@@ -117,10 +135,14 @@ impl Daemon {
     }
 
     fn start(name: &str, run: Run, arguments: &[&str]) -> Result<Self> {
-        let program = std::env::current_exe()?.with_file_name("flowstoned");
+        let own = std::env::current_exe()?;
+        let program = match std::env::var_os(OTHER_DAEMON) {
+            Some(other) => std::path::absolute(other)?,
+            None => own.with_file_name("flowstoned"),
+        };
         ensure!(program.exists(), "{} is missing: `make micro` builds it", program.display());
         let directory =
-            program.with_file_name(format!("instructions-{}-{name}-{run:?}", std::process::id()));
+            own.with_file_name(format!("instructions-{}-{name}-{run:?}", std::process::id()));
         fs::create_dir(&directory)?;
         let command = match run {
             Run::UnderCallgrind => callgrind(&program, "counts.%p", &[]),
@@ -165,9 +187,12 @@ impl Daemon {
         self.dump()
     }
 
-    /// The CPU time of a single node so far.
+    /// The CPU time of all nodes so far.
     pub fn cpu(&self) -> Result<Duration> {
-        flowstone_launcher::cpu(self.process.pid())
+        let of_node = |pid: &String| {
+            flowstone_launcher::cpu(Pid::from_raw(pid.parse()?).context("a process id is 0")?)
+        };
+        self.nodes.iter().map(of_node).sum()
     }
 
     /// The allocations of all nodes during the last count.

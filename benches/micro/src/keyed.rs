@@ -32,7 +32,7 @@ pub fn count(daemon: &mut Daemon, shape: Shape) -> Result<Events> {
     Ok(events)
 }
 
-/// The CPU time of the broker for one record, with its time in the kernel. It shows whether a count predicts the time.
+/// The CPU time of all brokers for one record, with their time in the kernel. It shows whether a count predicts the time.
 pub fn nanos(daemon: &mut Daemon, shape: Shape) -> Result<u64> {
     let mut load = Load::new(daemon, shape)?;
     let requests = TIMED_RECORDS / shape.records;

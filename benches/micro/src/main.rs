@@ -11,6 +11,7 @@
 //! `benches/micro/budget.txt`, in the commit that changed the count, with the reason.
 //!
 //! `flowstone-instructions produce 1 100` counts one line, and leaves its profiles for `callgrind_annotate` in the current directory.
+//! The paths that end in `-nanos` measure CPU time, and have no budget. `FLOWSTONED` names another daemon to count.
 
 mod broker;
 mod daemon;
@@ -42,6 +43,8 @@ const WIDE_MARGIN_PERCENT: u64 = 25;
 /// The numbers of requests in the short run and in the long run.
 const FEW: u64 = 100;
 const MANY: u64 = 1_100;
+/// The shards of each broker in the lines `replicated-shards`. All of them have partitions.
+const MANY_SHARDS: usize = 16;
 const NO_VALGRIND: &str = "valgrind is needed: tools/testing/clients/setup.sh valgrind";
 
 fn main() -> ExitCode {
@@ -96,7 +99,7 @@ fn profile(path: &str, records: &str, value_bytes: &str) -> Result<()> {
     if let Some(Counts { allocations, reads, .. }) = daemons.replicated.values().next() {
         println!("# {allocations} allocations and {reads} reads of a partition for a record");
     }
-    let daemon = daemons.single.or(daemons.with_caches).or(daemons.cluster);
+    let daemon = daemons.single.or(daemons.with_caches).or(daemons.cluster.map(|(_, it)| it));
     daemon.map_or(Ok(()), |it| it.save_profiles(Path::new(".")))
 }
 
@@ -105,10 +108,11 @@ fn profile(path: &str, records: &str, value_bytes: &str) -> Result<()> {
 struct Daemons {
     single: Option<Daemon>,
     with_caches: Option<Daemon>,
-    cluster: Option<Daemon>,
+    /// It comes with the number of shards of each broker.
+    cluster: Option<(usize, Daemon)>,
     /// One run gives the counts of several lines.
     keyed: BTreeMap<Shape, Events>,
-    replicated: BTreeMap<Shape, Counts>,
+    replicated: BTreeMap<(Shape, usize), Counts>,
 }
 
 impl Daemons {
@@ -139,15 +143,15 @@ impl Daemons {
             "keyed-wide" => return Ok(self.keyed(wide)?.instructions),
             "keyed-nanos" => return keyed::nanos(&mut Daemon::single(Run::Natively)?, keyed),
             "keyed-wide-nanos" => return keyed::nanos(&mut Daemon::single(Run::Natively)?, wide),
-            "replicated" => return Ok(self.replicated(replicated)?.instructions),
-            "replicated-allocations" => {
-                return Ok(self.replicated(replicated)?.allocations);
+            "replicated" => return Ok(self.replicated(replicated, 1)?.instructions),
+            "replicated-allocations" => return Ok(self.replicated(replicated, 1)?.allocations),
+            "replicated-reads" => return Ok(self.replicated(replicated, 1)?.reads),
+            "replicated-shards" => {
+                return Ok(self.replicated(replicated, MANY_SHARDS)?.instructions);
             }
-            "replicated-reads" => return Ok(self.replicated(replicated)?.reads),
+            "replicated-nanos" => return keyed::nanos(&mut self.native_cluster()?, replicated),
             "replicated-commits" => {
-                self.cluster = None; // It would take the cores.
-                let mut daemon = Daemon::cluster(Run::Natively)?;
-                return replicated::fetches_with_commits(&mut daemon, replicated);
+                return replicated::fetches_with_commits(&mut self.native_cluster()?, replicated);
             }
             _ => bail!("no path is named {path:?}"),
         };
@@ -160,18 +164,25 @@ impl Daemons {
         })
     }
 
-    fn replicated(&mut self, shape: Shape) -> Result<Counts> {
-        remembered(&mut self.replicated, shape, || {
-            let daemon = started(&mut self.cluster, || Daemon::cluster(Run::UnderCallgrind))?;
+    fn replicated(&mut self, shape: Shape, shards: usize) -> Result<Counts> {
+        remembered(&mut self.replicated, (shape, shards), || {
+            self.cluster.take_if(|(has, _)| *has != shards);
+            let start = || Ok((shards, Daemon::cluster(Run::UnderCallgrind, shards)?));
+            let (_, daemon) = started(&mut self.cluster, start)?;
             replicated::count(daemon, shape)
         })
+    }
+
+    fn native_cluster(&mut self) -> Result<Daemon> {
+        self.cluster = None; // It would take the cores.
+        Daemon::cluster(Run::Natively, 1)
     }
 }
 
 /// Counts each shape only once.
-fn remembered<T: Copy>(
-    known: &mut BTreeMap<Shape, T>,
-    shape: Shape,
+fn remembered<K: Ord, T: Copy>(
+    known: &mut BTreeMap<K, T>,
+    shape: K,
     count: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
     let counted = known.get(&shape).copied().map_or_else(count, Ok)?;
@@ -179,7 +190,7 @@ fn remembered<T: Copy>(
     Ok(counted)
 }
 
-fn started(daemon: &mut Option<Daemon>, start: fn() -> Result<Daemon>) -> Result<&mut Daemon> {
+fn started<T>(daemon: &mut Option<T>, start: impl FnOnce() -> Result<T>) -> Result<&mut T> {
     Ok(match daemon {
         Some(daemon) => daemon,
         None => daemon.insert(start()?),
