@@ -2,7 +2,7 @@
 //!
 //! The partition knows neither the request nor its connection. A fetch is found by a key, on any shard (`fetch/watch.rs`).
 
-use crate::fetch::watch::{ChangeList, FetchKey};
+use crate::fetch::watch::{ChangeList, FetchKey, WatchRef};
 use flowstone_runtime::deadline;
 use flowstone_runtime::local::Notify;
 use flowstone_types::Instant;
@@ -108,6 +108,13 @@ impl WaitingFetches {
         self.waiting.borrow_mut().insert(number, Rc::clone(waiting));
         deadline(until, waiting.next_move()).await;
         self.waiting.borrow_mut().remove(&number);
+    }
+
+    /// Fires one watch, and no other watch of its partition.
+    pub fn fire(&self, watch: &WatchRef) {
+        if let Some(fetch) = watch.changed() {
+            self.wake(fetch);
+        }
     }
 
     /// Wakes a fetch of any shard, if it still waits.

@@ -29,12 +29,11 @@ macro_rules! extensions {
 extensions! {
     MIRROR_WRITE = 0x4653, "Produce request, partition",
         "For a mirror topic: the source and the first offset of the batches, or the request to make the topic writable. The schema registry's requests to the leader of `_schemas` use it too.";
-    FETCH_UNANSWERED = 0x4653, "Fetch request",
-        "How many earlier requests of this follower have no response yet.";
-    FETCH_LOG_END = 0x4653, "Fetch request, partition",
-        "The follower's log end offset, if that is above the fetch offset. The fetch offset is the end of its flushed records.";
-    FETCH_PIPELINING = 0x4653, "Fetch response",
-        "The leader knows the two fields above, and says whether the request has waited for records.";
+    // Up to 0.5.0, Fetch requests, their partitions and Fetch responses had other fields with the tag 0x4653.
+    FETCH_ACKNOWLEDGEMENT = 0x4654, "Fetch request",
+        "Which earlier responses the follower has received, and which of their records are durable there.";
+    FETCH_PIPELINING = 0x4654, "Fetch response",
+        "The leader knows the field above, and says whether the request has waited for records.";
     FETCH_EXPIRED_BELOW = 0x4653, "Fetch response, partition",
         "The offset after the last tombstone or marker that the leader has removed.";
     THROTTLED_CONSUMERS = 0x4680, "DescribeLogDirs request and response",

@@ -26,6 +26,8 @@ pub struct PartitionRead {
     pub bytes: usize,
     /// How many offsets the reader passes with `parts`.
     pub offsets: u64,
+    /// The offset after `parts`. It has no meaning without records.
+    pub next: Offset,
     /// Whether the partition has further records that a limit kept out of this read.
     pub has_more: bool,
     /// Whether those records are on their way from tiered storage. The reader then calls [`tiered::wake_later`].
@@ -51,7 +53,7 @@ pub struct PartitionRead {
     /// Whether the follower must get a response even without records, for example to learn a new
     /// high watermark.
     pub has_news: bool,
-    /// Whether the partition is *at rest*: repeating this read finds nothing new until the
+    /// Whether the partition is *at rest*: a read behind `parts` finds nothing new until the
     /// partition changes.
     pub is_at_rest: bool,
     /// How many nanoseconds the read has waited, and for what.
@@ -66,6 +68,7 @@ impl PartitionRead {
             parts: Vec::new(),
             bytes: 0,
             offsets: 0,
+            next: Offset::ZERO,
             has_more: false,
             awaits_store: false,
             high_watermark: partition.high_watermark(),
@@ -181,7 +184,13 @@ pub async fn read_partition<K>(
                 let began = turn_began();
                 match read_records(partition, wanted, (reader, end), room, &mut read, memory).await
                 {
-                    Ok(when) => again = when,
+                    Ok(when) => {
+                        again = when;
+                        read.is_at_rest = read.bytes > 0
+                            && !read.has_more
+                            && !next.has_news
+                            && reader.may_rest_behind(partition, wanted);
+                    }
                     Err(NotRead::Coming) => read.awaits_store = true,
                     Err(NotRead::Moved) => {}
                     Err(NotRead::Refused(refusal)) => return refused(partition, refusal),
@@ -332,6 +341,7 @@ async fn read_records<K>(
     read.has_more = records.next < end;
     read.parts = records.parts;
     read.bytes = records.bytes;
+    read.next = records.next;
     read.offsets = if records.bytes > 0 { records.next.0.abs_diff(from.0) } else { 0 };
     // If the earlier partitions turn out to be empty, this one has the response's first batch,
     // which is sent whatever its size (KIP-74). So it is read again after them.

@@ -3,10 +3,20 @@
 //! A partition of a session rests once the client has all that there is to tell. Only its watch, or a request that names it,
 //! makes it due again. Without a session, all partitions are due in each request.
 //!
-//! Invariant: a partition that rests has a watch at its replica, or that watch has reported a change.
+//! A partition may also rest behind the records that it has just sent. A consumer's partition does
+//! so once the next request names their end. A follower that acknowledges responses names nothing:
+//! its position moves with each response, and its durable end with each acknowledgement. The high
+//! watermark of those records goes with the next records, or with [`Places::take_late`].
+//!
+//! Invariants: a partition that rests has a watch at its replica, or that watch has reported a change.
+//! An acknowledgement counts only for records that were sent since a request last named their partition.
 
+mod acknowledged;
+
+use super::sent::Responses;
 use super::wanted::{Said, Wanted};
 use super::watch::{ChangeList, Watch, WatchRef};
+use acknowledged::LateHighWatermarks;
 use flowstone_base::refusal::Refusal;
 use flowstone_partition::Isolation;
 use flowstone_types::{NodeId, PartitionId};
@@ -24,8 +34,12 @@ pub struct Places<K> {
     lookups: u64,
     /// Whether the partitions of a fetch without a session stay in memory after its response.
     are_kept: bool,
-    /// How many of the latest responses in a row had no records.
-    empty_responses: u8,
+    responses: Responses,
+    /// Whether the client is a follower that acknowledges responses.
+    is_acknowledged: bool,
+    /// The slots whose durable end the current request has raised.
+    flushed: Vec<u32>,
+    late: LateHighWatermarks,
 }
 
 /// One partition that a connection fetches.
@@ -38,6 +52,14 @@ pub struct Place<K> {
     watch: Watch,
     said: Option<Said>,
     is_due: bool,
+    /// The number of the last request that has named it.
+    named_in: u64,
+    /// It rests if the next request names this offset.
+    rests_at: Option<i64>,
+    /// Whether it is in `flushed`.
+    is_flushed: bool,
+    /// Whether it is in `late`.
+    is_late: bool,
 }
 
 /// A partition that exists, and that the client may read.
@@ -69,6 +91,15 @@ pub enum Outcome {
     Rests,
     /// Records, or something else that may not be the last.
     GoesOn,
+    /// All records that a consumer may read. They end at this offset.
+    RestsAt(i64),
+    /// Records for a follower that acknowledges responses.
+    Sent {
+        /// The offset after them.
+        end: i64,
+        /// Whether nothing follows until the partition changes.
+        rests: bool,
+    },
     /// No room for its records.
     LeftOut,
     /// Its records are on their way from tiered storage.
@@ -88,7 +119,10 @@ impl<K> Default for Places<K> {
             standpoint: None,
             lookups: 0,
             are_kept: true,
-            empty_responses: u8::MAX,
+            responses: Responses::default(),
+            is_acknowledged: false,
+            flushed: Vec::new(),
+            late: LateHighWatermarks::default(),
         }
     }
 }
@@ -108,6 +142,13 @@ impl<K> Place<K> {
     /// What a read leaves at the partition.
     pub const fn watch(&self) -> &WatchRef {
         self.watch.as_ref()
+    }
+
+    /// A follower that tells its high watermark now knows that of the response.
+    fn note_high_watermark(&mut self) {
+        if let Some(said) = self.said.filter(|_| self.wanted.high_watermark != i64::MAX) {
+            self.wanted.high_watermark = said.high_watermark;
+        }
     }
 
     /// Notes what the response says of it. Returns whether the last response said something else.
@@ -161,7 +202,9 @@ impl<K> Places<K> {
         self.lookups += 1;
         for slot in (0..).take(self.slots.len()) {
             make_due(&mut self.slots, &mut self.due, slot);
-            if is_other_reader && let Some(place) = &mut self.slots[slot as usize] {
+            let Some(place) = &mut self.slots[slot as usize] else { continue };
+            place.rests_at = None;
+            if is_other_reader {
                 place.watch = Watch::new(&self.changes, slot);
             }
         }
@@ -186,18 +229,11 @@ impl<K> Places<K> {
         self.due.retain(|slot| {
             let place = self.slots[*slot as usize].as_mut().expect("what is due exists");
             place.is_due = resting.next().flatten().is_none_or(|said| place.said != Some(said));
+            if self.is_acknowledged && !place.is_due {
+                self.late.note(place, *slot);
+            }
             place.is_due
         });
-    }
-
-    /// Notes whether a response has records.
-    pub const fn count_response(&mut self, has_records: bool) {
-        self.empty_responses = if has_records { 0 } else { self.empty_responses.saturating_add(1) };
-    }
-
-    /// Whether one of the last `count` responses had records.
-    pub const fn had_records_in_last(&self, count: u8) -> bool {
-        self.empty_responses < count
     }
 
     /// The response is not sent. Its partitions stay due.
@@ -224,6 +260,17 @@ impl<K> Places<K> {
                     return false;
                 }
                 Outcome::GoesOn | Outcome::AwaitsStore => {}
+                Outcome::RestsAt(end) => place.rests_at = Some(end),
+                Outcome::Sent { end, rests } => {
+                    assert!(self.is_acknowledged, "other clients name their next position");
+                    assert!(end > place.wanted.offset, "records end behind their position");
+                    self.responses.add(*slot, end);
+                    place.wanted.offset = end;
+                    // The logs cannot diverge within a leader epoch. A follower names the
+                    // partition again after the first batch of an earlier epoch.
+                    place.wanted.last_fetched_epoch = -1;
+                    place.is_due = !rests;
+                }
                 Outcome::LeftOut => first = first.or(Some(kept)),
                 // A follower that is refused does not count as fetching.
                 Outcome::Refused => {
@@ -231,9 +278,16 @@ impl<K> Places<K> {
                     place.watch = Watch::new(&self.changes, *slot);
                 }
             }
+            if self.is_acknowledged {
+                place.note_high_watermark();
+                if !place.is_due {
+                    self.late.note(place, *slot);
+                }
+            }
             kept += usize::from(place.is_due);
             place.is_due
         });
+        self.responses.finish();
         if is_session {
             self.due.rotate_left(first.unwrap_or(0));
             if !awaiting.is_empty() {
@@ -257,8 +311,23 @@ impl<K> Places<K> {
 
     /// A request names the partition of this slot.
     pub(super) fn update(&mut self, slot: u32, wanted: Wanted<K>) {
-        self.slots[slot as usize].as_mut().expect("the session has it").wanted = wanted;
+        let place = self.slots[slot as usize].as_mut().expect("the session has it");
+        let Wanted { offset, durable, .. } = wanted;
+        if wanted.without_key() != (Wanted { offset, durable, ..place.wanted.without_key() }) {
+            place.rests_at = None;
+        }
+        place.wanted = wanted;
+        place.named_in = self.responses.current();
         make_due(&mut self.slots, &mut self.due, slot);
+    }
+
+    /// The request has named all of its partitions. Those that continue behind their last records rest.
+    pub(super) fn rest_continued(&mut self) {
+        self.due.retain(|slot| {
+            let place = self.slots[*slot as usize].as_mut().expect("what is due exists");
+            place.is_due = place.rests_at.take() != Some(place.wanted.offset);
+            place.is_due
+        });
     }
 
     /// Removes the partitions of these slots.
@@ -268,11 +337,23 @@ impl<K> Places<K> {
             self.free.push(slot);
         }
         self.due.retain(|slot| self.slots[*slot as usize].is_some());
+        self.late.slots.retain(|slot| self.slots[*slot as usize].is_some());
     }
 
     fn place(&self, wanted: Wanted<K>, slot: u32) -> Place<K> {
         let watch = Watch::new(&self.changes, slot);
-        Place { wanted, found: None, topic_name: None, watch, said: None, is_due: true }
+        Place {
+            wanted,
+            found: None,
+            topic_name: None,
+            watch,
+            said: None,
+            is_due: true,
+            named_in: self.responses.current(),
+            rests_at: None,
+            is_flushed: false,
+            is_late: false,
+        }
     }
 }
 

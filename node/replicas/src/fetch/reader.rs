@@ -45,9 +45,11 @@ pub enum Reader {
         broker_epoch: i64,
         /// Whether the fetch has just arrived. Only then do its offsets say what the follower has.
         is_new: bool,
+        /// Whether it acknowledges the responses of a session, instead of naming its new positions.
+        acknowledges: bool,
         /// How many of its earlier fetches had no response when it sent this one.
         unanswered: u8,
-        /// Whether one of those responses has records. This fetch would get them again, so it only tells what is durable.
+        /// Whether one of those responses has records. The follower has memory for one such response, so this fetch only tells what is durable.
         only_reports: bool,
     },
 }
@@ -89,6 +91,11 @@ impl Reader {
     /// Whether it is a follower.
     pub fn is_follower(&self) -> bool {
         matches!(self, Self::Follower { .. })
+    }
+
+    /// Whether it is a follower that acknowledges responses.
+    pub fn acknowledges(&self) -> bool {
+        matches!(self, Self::Follower { acknowledges: true, .. })
     }
 
     /// Whether it fetches for a repair.
@@ -139,14 +146,28 @@ impl Reader {
         wanted.offset < self.end_of(partition).0
     }
 
-    /// Whether its session may leave out a partition that has no more records, until its watch reports a change. A follower
-    /// that flushes names the partition again afterwards.
+    /// Whether its session may leave out a partition that has no more records, until its watch reports a change. The
+    /// acknowledgement of a follower that still flushes decides that again.
     pub fn may_rest<K>(&self, partition: &Partition, wanted: &Wanted<K>) -> bool {
         match self {
             Self::Consumer { .. } => true,
-            Self::Follower { node, .. } => {
-                wanted.durable < wanted.offset || partition.replica().follower_may_rest(*node)
+            Self::Follower { node, acknowledges: true, .. } => {
+                wanted.durable < wanted.offset || partition.replica().follower_is_settled(*node)
             }
+            Self::Follower { node, .. } => partition.replica().follower_may_rest(*node),
+        }
+    }
+
+    /// The same for a partition whose last records are in this response. It is false if a read
+    /// behind those records could find something to tell, or if the next fetch offset is news.
+    pub fn may_rest_behind<K>(&self, partition: &Partition, wanted: &Wanted<K>) -> bool {
+        match self {
+            Self::Consumer { racks, .. } => {
+                racks.is_none()
+                    && wanted.last_fetched_epoch < 0
+                    && !partition.replica().sends_consumers_away()
+            }
+            Self::Follower { acknowledges, .. } => *acknowledges,
         }
     }
 
@@ -159,15 +180,31 @@ impl Reader {
         }
     }
 
+    /// Its fetch of one partition. `None` for a consumer.
+    #[inline]
+    pub fn follower_fetch<K>(&self, wanted: &Wanted<K>) -> Option<FollowerFetch> {
+        let Self::Follower { node, broker_epoch, unanswered, .. } = *self else { return None };
+        let told = wanted.high_watermark;
+        Some(FollowerFetch {
+            node,
+            broker_epoch,
+            leader_epoch: epoch(wanted.current_leader_epoch),
+            offset: Offset(wanted.offset),
+            durable: Offset(wanted.durable),
+            unanswered,
+            last_fetched_epoch: epoch(wanted.last_fetched_epoch),
+            log_start: Offset(wanted.log_start),
+            high_watermark: (told != i64::MAX).then_some(Offset(told)),
+        })
+    }
+
     /// What it may read (KIP-320 for the epochs).
     pub fn reads<K>(&self, partition: &Partition, wanted: &Wanted<K>) -> Result<MayRead, Refusal> {
-        // Every negative value means "not told", as in Kafka's `FetchRequest.optionalEpoch`.
-        let epoch = |epoch: i32| (epoch >= 0).then_some(LeaderEpoch(epoch));
         let offset = Offset(wanted.offset);
-        let leader_epoch = epoch(wanted.current_leader_epoch);
-        let last_fetched_epoch = epoch(wanted.last_fetched_epoch);
         match self {
             Self::Consumer { isolation, rack, racks, .. } => {
+                let leader_epoch = epoch(wanted.current_leader_epoch);
+                let last_fetched_epoch = epoch(wanted.last_fetched_epoch);
                 if let (Some(rack), Some(image)) = (rack, racks)
                     && let Some(near) = partition.preferred_read_replica(rack, offset, image)
                 {
@@ -183,19 +220,8 @@ impl Reader {
                     ConsumerAnswer::Next(next) => MayRead::Next(next),
                 })
             }
-            Self::Follower { node, broker_epoch, is_new, unanswered, .. } => {
-                let told = wanted.high_watermark;
-                let fetch = FollowerFetch {
-                    node: *node,
-                    broker_epoch: *broker_epoch,
-                    leader_epoch,
-                    offset,
-                    durable: Offset(wanted.durable),
-                    unanswered: *unanswered,
-                    last_fetched_epoch,
-                    log_start: Offset(wanted.log_start),
-                    high_watermark: (told != i64::MAX).then_some(Offset(told)),
-                };
+            Self::Follower { is_new, .. } => {
+                let fetch = self.follower_fetch(wanted).expect("it is a follower");
                 Ok(match partition.follower_reads(&fetch, *is_new)? {
                     FollowerAnswer::Diverging(parted) => MayRead::Diverging(parted),
                     FollowerAnswer::Next(_) if partition.has_moved(offset) => MayRead::Moved,
@@ -204,4 +230,9 @@ impl Reader {
             }
         }
     }
+}
+
+/// Every negative value means "not told", as in Kafka's `FetchRequest.optionalEpoch`.
+fn epoch(epoch: i32) -> Option<LeaderEpoch> {
+    (epoch >= 0).then_some(LeaderEpoch(epoch))
 }

@@ -106,6 +106,22 @@ pub struct Plan<'a, K> {
     pub session_id: i32,
     /// Whether partitions without changes are left out of the response.
     pub incremental: bool,
+    /// The slot of each partition. `None` without a session.
+    slots: Option<&'a HashMap<K, u32>>,
+}
+
+impl<K: Eq + Hash> Plan<'_, K> {
+    /// The follower has the records of all but the last `unflushed` responses durably, and those of
+    /// the partitions `ahead` below these offsets. A request without a session has no earlier responses.
+    pub fn acknowledge(&mut self, unflushed: u32, ahead: impl Iterator<Item = (K, i64)>) {
+        let Some(slots) = self.slots else { return };
+        self.places.acknowledge(unflushed);
+        for (key, durable) in ahead {
+            if let Some(slot) = slots.get(&key) {
+                self.places.raise_durable(*slot, durable);
+            }
+        }
+    }
 }
 
 /// Maximum number of partitions in one session. They are remembered as long as the connection lives, so a
@@ -162,13 +178,15 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
                 session.update(wanted, forgotten);
                 if !fits(&mut session.room, session.slots.len()) {
                     self.open = None; // The client asks in full next, and goes without a session.
+                } else if session.places.has_too_many_unacknowledged() {
+                    self.open = None;
                 }
             }
         }
         let session = self.open.as_mut().ok_or(SessionError::IdNotFound)?;
         let session_id = session.id;
         let incremental = asked.epoch != 0;
-        Ok(Plan { places: &mut session.places, session_id, incremental })
+        Ok(Plan { places: &mut session.places, session_id, incremental, slots: Some(&session.slots) })
     }
 
     /// The client has logged in again, and may have other permissions.
@@ -188,7 +206,7 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
         }
         let places = self.plain.get_or_insert_default();
         places.replace(wanted, are_kept);
-        Plan { places, session_id: 0, incremental: false }
+        Plan { places, session_id: 0, incremental: false, slots: None }
     }
 }
 
@@ -204,6 +222,7 @@ impl<K: Clone + Eq + Hash> Session<K> {
         if !forgotten.is_empty() {
             self.places.remove(forgotten.iter().filter_map(|key| self.slots.remove(key)));
         }
+        self.places.rest_continued();
     }
 }
 
@@ -235,6 +254,7 @@ mod tests {
     use super::*;
     use crate::fetch::places::Outcome;
     use crate::fetch::places::tests::{due, want};
+    use flowstone_types::Instant;
 
     #[test]
     fn no_two_shards_have_one_session_id() {
@@ -285,6 +305,119 @@ mod tests {
         assert_eq!(ask(&mut sessions, (7, 2), "b", &[]), Ok((7, "b".into())));
         sessions.outdate();
         assert_eq!(ask(&mut sessions, (7, 3), "", &[]), Ok((7, "ba".into())));
+    }
+
+    #[test]
+    fn a_consumer_that_continues_behind_the_last_records_causes_no_read() {
+        let other_epoch = Wanted { current_leader_epoch: 3, ..want('a', 5) };
+        for (named, is_outdated, due_then) in [
+            (vec![want('a', 5)], false, ""),
+            (vec![want('a', 5)], true, "ab"),
+            (vec![want('a', 4)], false, "a"),
+            (vec![want('a', 5), want('a', 6)], false, "a"),
+            (vec![other_epoch], false, "a"),
+            (vec![], false, "a"),
+        ] {
+            let mut sessions = opened(SessionRoom::new(3));
+            let places = &mut sessions.open.as_mut().unwrap().places;
+            places.answered([Outcome::RestsAt(5), Outcome::Rests], true);
+            if is_outdated {
+                sessions.outdate();
+            }
+            let plan = sessions.plan(of_consumer(7, 1), named.clone(), &[], 8).unwrap();
+            assert_eq!(due(plan.places), due_then, "{named:?}");
+        }
+    }
+
+    /// The session of a follower, with the partitions `a` and `b`.
+    struct Follower {
+        sessions: Sessions<char>,
+        epoch: i32,
+    }
+
+    impl Follower {
+        fn new() -> Self {
+            let mut follower = Self { sessions: Sessions::new(SessionRoom::new(3)), epoch: 0 };
+            follower.ask(&[want('a', 0), want('b', 0)], &[]).unwrap().acknowledge(0, [].into_iter());
+            follower
+        }
+
+        fn ask(&mut self, named: &[Wanted<char>], forgotten: &[char]) -> Option<Plan<'_, char>> {
+            let asked = Asked { is_follower: true, ..of_consumer(7, self.epoch) };
+            self.epoch += 1;
+            self.sessions.plan(asked, named.to_vec(), forgotten, 7).ok()
+        }
+
+        /// Answers with the records of all partitions below `end`.
+        fn send(&mut self, end: i64) {
+            let places = &mut self.sessions.open.as_mut().unwrap().places;
+            places.outdate(false);
+            places.answered(vec![Outcome::Sent { end, rests: false }; places.count()], true);
+        }
+    }
+
+    fn durable(plan: &Plan<'_, char>) -> Vec<(char, i64)> {
+        plan.places.due().map(|place| (place.wanted.key, place.wanted.durable)).collect()
+    }
+
+    #[test]
+    fn an_acknowledgement_raises_the_durable_ends_to_those_of_its_responses() {
+        let mut follower = Follower::new();
+        follower.send(5);
+        follower.ask(&[], &[]);
+        follower.send(9);
+        let mut plan = follower.ask(&[], &[]).unwrap();
+        plan.acknowledge(2, [].into_iter());
+        assert_eq!(durable(&plan), [('a', 0), ('b', 0)]);
+        plan.acknowledge(1, [('b', 99), ('x', 1)].into_iter());
+        assert_eq!(durable(&plan), [('a', 5), ('b', 9)], "only what was sent counts");
+    }
+
+    /// The follower has not appended the records of `a`, or has truncated them. `c` gets the slot of `b`.
+    #[test]
+    fn an_acknowledgement_does_not_count_for_a_partition_that_was_named_or_forgotten() {
+        let mut follower = Follower::new();
+        follower.send(5);
+        follower.ask(&[want('a', 0)], &['b']);
+        follower.sessions.open.as_mut().unwrap().places.answered([Outcome::GoesOn], true);
+        follower.ask(&[want('c', 0)], &[]);
+        follower.send(9);
+        let mut plan = follower.ask(&[], &[]).unwrap();
+        plan.acknowledge(1, [].into_iter());
+        assert_eq!(durable(&plan), [('a', 0), ('c', 0)]);
+        plan.acknowledge(0, [].into_iter());
+        assert_eq!(durable(&plan), [('a', 9), ('c', 9)]);
+    }
+
+    #[test]
+    fn the_session_of_a_follower_that_acknowledges_nothing_ends() {
+        let mut follower = Follower::new();
+        let ended = (1..10_000).find(|end| {
+            follower.send(*end);
+            follower.ask(&[], &[]).is_none()
+        });
+        assert_eq!(ended, Some(16_384 / 2 + 3));
+    }
+
+    #[test]
+    fn a_high_watermark_that_no_records_carry_is_read_later() {
+        let mut follower = Follower::new();
+        let places = &mut follower.sessions.open.as_mut().unwrap().places;
+        for high_watermark in [0, 5] {
+            assert_eq!(places.late_due_at(|| Instant(3)), Instant::NEVER);
+            for at in 0..places.due().len() {
+                places.at_mut(at).says(Said { high_watermark, log_start: 0 });
+            }
+            if high_watermark == 0 {
+                places.answered([Outcome::Sent { end: 5, rests: true }, Outcome::Rests], true);
+                assert_eq!([3, 4].map(|at| places.late_due_at(|| Instant(at))), [Instant(3); 2]);
+            } else {
+                places.answered([Outcome::Rests], true);
+            }
+            assert_eq!(due(places), "");
+            places.take_late();
+            assert_eq!(due(places), if high_watermark == 0 { "a" } else { "" });
+        }
     }
 
     #[test]

@@ -1,13 +1,15 @@
 //! What a fetch wants from one partition, and what it was told last.
 
-/// One partition that a consumer wants, as its request says.
+/// One partition that a consumer wants, as its request says. A leader moves it for a follower
+/// that acknowledges responses.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Wanted<K> {
     /// The partition.
     pub key: K,
     /// First offset wanted.
     pub offset: i64,
-    /// The end of a follower's durable records. It is not above `offset`.
+    /// The end of a follower's durable records. It is below `offset` until the follower has
+    /// acknowledged the records that it was sent.
     pub durable: i64,
     /// Maximum number of bytes to return from it.
     pub max_bytes: i32,

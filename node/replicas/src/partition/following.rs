@@ -5,7 +5,7 @@ use super::shell::{Core, EpochsOf, compacted};
 use crate::replication::work::Source;
 use bytes::Bytes;
 use flowstone_partition::{FetchError, FetchPosition, Fetched, Fetching, LeaderRange, Role};
-use flowstone_runtime::{now, sleep, spawn};
+use flowstone_runtime::{now, sleep, spawn, turn_began};
 use flowstone_store::LogState;
 use flowstone_types::{LeaderEpoch, NodeId, Offset};
 use std::fmt::Display;
@@ -39,7 +39,7 @@ impl Partition {
         let is_refused = self.shell.run_with(Some(records), |replica, effects| {
             let was_ready = fetching(replica) == Some(Fetching::Ready);
             replica.log_compacted(compacted(&self.log));
-            replica.fetched(asked, answer, &EpochsOf(&self.log), now(), effects);
+            replica.fetched(asked, answer, &EpochsOf(&self.log), turn_began(), effects);
             was_ready && matches!(fetching(replica), Some(Fetching::BackingOff { .. }))
         });
         if is_refused {

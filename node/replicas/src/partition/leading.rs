@@ -8,7 +8,7 @@ use flowstone_partition::{
     AlterPartitionError, Altered, ChangeId, FollowerAnswer, FollowerFetch, On, Refused, Role,
 };
 use flowstone_runtime::local::Notify;
-use flowstone_runtime::{deadline, now};
+use flowstone_runtime::{deadline, now, turn_began};
 use flowstone_types::{Instant, NodeId, Offset};
 use flowstone_wire::ErrorCode;
 use std::cmp::Ordering;
@@ -26,11 +26,32 @@ impl Partition {
         if !is_new {
             return self.ask(|replica, _| replica.follower_reads(fetch, &epochs));
         }
+        let now = turn_began();
         let answer =
-            self.ask(|replica, effects| replica.follower_fetched(fetch, &epochs, now(), effects));
+            self.ask(|replica, effects| replica.follower_fetched(fetch, &epochs, now, effects));
+        self.follower_has_moved();
+        answer
+    }
+
+    /// Notes a follower's acknowledgement of records. Returns whether its fetch must read this
+    /// partition, because there is something to tell or to ask.
+    pub fn follower_flushed(&self, fetch: &FollowerFetch) -> bool {
+        let epochs = EpochsOf(&self.log);
+        let now = turn_began();
+        let answer =
+            self.ask(|replica, effects| replica.follower_flushed(fetch, &epochs, now, effects));
+        self.follower_has_moved();
+        match answer {
+            Ok(FollowerAnswer::Next(next)) if !next.has_news => {
+                fetch.durable == fetch.offset && !self.replica().follower_is_settled(fetch.node)
+            }
+            Ok(_) | Err(_) => true,
+        }
+    }
+
+    fn follower_has_moved(&self) {
         self.shell.replication.borrow_mut().fetched(&self.replica());
         self.shell.set_alarm(); // The follower may have fewer records than before.
-        answer
     }
 
     /// The in-sync followers that have not fetched from this leader yet.

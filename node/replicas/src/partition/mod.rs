@@ -468,7 +468,7 @@ impl Partition {
     pub fn waker_of(&self, watch: &WatchRef) -> impl FnOnce() + use<> {
         let watch = watch.clone();
         let work = Rc::clone(&self.shell.work);
-        move || watch.changed().into_iter().for_each(|fetch| work.waiting.wake(fetch))
+        move || work.waiting.fire(&watch)
     }
 
     /// Registers a follower's watch. It fires once, at the next append, or when the ISR, the log

@@ -166,6 +166,7 @@ impl Shell {
             // Count the followers' fetches so far, because only those before this append show them
             // caught up.
             self.hear_sessions();
+            self.replica.borrow_mut().sessions_told();
             self.watches.borrow_mut().log_end_changed(wake);
             self.set_alarm(); // An idle partition has no timer for its ISR check, so set one now.
         }

@@ -5,15 +5,16 @@ use crate::traffic::add;
 use bytes::Bytes;
 use flowstone_batch::{BatchError, BatchHeader};
 use flowstone_partition::{EpochEnd, Expired, FetchError, FetchPosition, Fetched, FetchedBatches};
+use flowstone_types::Offset;
 use flowstone_wire::ErrorCode;
 use flowstone_wire::fetch::LeaderAnswer;
 use flowstone_wire::tombstones::ExpiredBelow;
 
-/// Gives an answer to its replica. Returns the number of bytes of records.
-pub fn take(partition: &Partition, asked: &FetchPosition, answer: LeaderAnswer) -> usize {
+/// Gives an answer to its replica. Returns the offset after its whole batches, if it has any.
+pub fn take(partition: &Partition, asked: &FetchPosition, answer: LeaderAnswer) -> Option<Offset> {
     let fail = |error| {
         partition.fetch_failed(asked, error);
-        0
+        None
     };
     match ErrorCode::from_number(answer.error_code) {
         Some(ErrorCode::None) => {}
@@ -29,12 +30,12 @@ pub fn take(partition: &Partition, asked: &FetchPosition, answer: LeaderAnswer) 
             | ErrorCode::UnknownTopicOrPartition,
         ) => {
             partition.not_led_yet(asked);
-            return 0;
+            return None;
         }
         other => {
             let error = other.map_or("an unknown error", ErrorCode::name);
             partition.cannot_copy(asked, format_args!("the leader answers {error}"));
-            return 0;
+            return None;
         }
     }
     let records = answer.records;
@@ -42,7 +43,7 @@ pub fn take(partition: &Partition, asked: &FetchPosition, answer: LeaderAnswer) 
         Ok(range) => range,
         Err(why) => {
             partition.cannot_copy(asked, why);
-            return 0;
+            return None;
         }
     };
     let diverging = answer.diverging.map(|(epoch, end)| EpochEnd { epoch, end });
@@ -63,7 +64,7 @@ pub fn take(partition: &Partition, asked: &FetchPosition, answer: LeaderAnswer) 
     partition.fetched(asked, &fetched, answer.last_stable_offset, records);
     add(&partition.traffic.replicated_in, bytes as u64);
     partition.has_received(bytes);
-    bytes
+    batches.map(|it| it.end)
 }
 
 /// The offsets of the whole batches, if there are any, and the number of their records.
@@ -89,7 +90,7 @@ fn range(records: &Bytes) -> Result<(Option<FetchedBatches>, i64), BatchError> {
 mod tests {
     use super::*;
     use flowstone_batch::BatchBuilder;
-    use flowstone_types::{Offset, Timestamp};
+    use flowstone_types::Timestamp;
 
     fn batch(base: i64, records: usize) -> Bytes {
         let mut builder = BatchBuilder::new(Offset(base));

@@ -29,7 +29,6 @@ use flowstone_store::Log;
 use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, millis};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::fetch::{FollowerPartition, FollowerRequest, LeaderAnswer, LeaderResponse};
-use flowstone_wire::pipelining::{LogEnd, Unanswered};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -269,7 +268,7 @@ impl Fetcher {
             self.context.base.node.status.record_flow.note(turn_began());
         }
         let before = self.session.borrow().counts();
-        let answers = self.session.borrow_mut().answered(asking, session_id, partitions);
+        let answers = self.session.borrow_mut().answered(asking, session_id, leader, partitions);
         let mut copied = 0;
         let mut yields_at = COPIED_AT_ONCE;
         for answer in answers {
@@ -316,8 +315,13 @@ impl Fetcher {
                     format_args!("broker {by}"),
                     "ClusterAction on the cluster",
                 );
-                copied = take(&partition, &asked, answer);
-                stays = code == 0 && partition.replica().fetch_position().is_some();
+                copied = answer.records.len();
+                let end = take(&partition, &asked, answer);
+                let position = partition.replica().fetch_position().filter(|_| code == 0);
+                if let Some(position) = position.as_ref().filter(|_| copied > 0) {
+                    self.session.borrow_mut().appended(id, asking, end, position);
+                }
+                stays = position.is_some();
             }
         }
         if !stays {
@@ -358,8 +362,7 @@ fn request<'a>(
     let partition = |(id, position): &(PartitionId, FetchPosition)| FollowerPartition {
         id: *id,
         current_leader_epoch: position.leader_epoch,
-        fetch_offset: position.durable,
-        log_end: position.is_flushing().then_some(LogEnd(position.offset.0)),
+        fetch_offset: position.offset,
         last_fetched_epoch: position.last_fetched_epoch.unwrap_or(LeaderEpoch::NONE),
         log_start: position.log_start,
         high_watermark: position.high_watermark,
@@ -373,7 +376,7 @@ fn request<'a>(
         partition_max_bytes: settings.replica_fetch_bytes_max,
         session_id: asking.id,
         session_epoch: asking.epoch,
-        unanswered: Unanswered(asking.unanswered),
+        acknowledgement: &asking.acknowledgement,
         partitions: asking.named.iter().map(partition).collect(),
         forgotten: &asking.forgotten,
     }

@@ -1,10 +1,19 @@
 //! The replicas that one connection to a leader fetches, and its fetch session (KIP-227).
 //!
-//! A replica stays until it is removed. A request names only the replicas that are new or have another position, and a response
+//! A replica stays until it is removed. A request names only the replicas whose position the leader does not know, and a response
 //! only those that have news. Nothing here looks at the others, unless the leader keeps no session.
 //!
-//! Invariants: an answer counts only if its request had the replica's present position. A leader that does not pipeline is not
-//! asked for a replica that flushes.
+//! A leader that pipelines takes for granted that the records of its responses are appended. A replica
+//! that does so is *in step*, and is never named again: each request acknowledges the responses whose
+//! records are durable. Any other change takes the replica out of step, and so does each append under
+//! any other leader.
+//!
+//! Invariants:
+//!
+//! - An answer counts only if the leader has read at the replica's present position.
+//! - A replica that is out of step is named by the next request if its whole log is durable, and
+//!   forgotten otherwise. No acknowledgement counts for its earlier responses then.
+//! - A response is acknowledged only once all other replicas have its records durably.
 //!
 //! Pure: it knows no connection, and time is a value.
 
@@ -12,10 +21,10 @@ use super::pacing::{Counts, Pacing};
 use flowstone_partition::FetchPosition;
 use flowstone_types::{Instant, Offset, PartitionId};
 use flowstone_wire::fetch::LeaderAnswer;
-use flowstone_wire::pipelining::Pipelining;
+use flowstone_wire::pipelining::{Acknowledgement, Pipelining};
 use flowstone_wire::tombstones::ExpiredBelow;
 use foldhash::fast::FixedState;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 /// The id of no session.
@@ -35,8 +44,14 @@ pub struct Session {
     counts: Counts,
     /// The replicas that the next request names or forgets.
     changed: Vec<PartitionId>,
-    /// Whether the leader must hear of one of them at once.
+    /// The replicas in step whose durable end has risen since the last request.
+    flushed: Vec<PartitionId>,
+    /// The appends that are not acknowledged, the oldest first. The leader ends a session that has too many.
+    appends: VecDeque<Append>,
+    /// Whether the leader must hear of a replica at once.
     has_news: bool,
+    /// Whether the leader takes acknowledgements.
+    is_acknowledging: bool,
     /// The number of the last request.
     sent: u64,
     pacing: Pacing,
@@ -52,10 +67,26 @@ struct Member {
     expired: Option<ExpiredBelow>,
     /// The first request that reads at this position. A full request begins with the replicas that have waited longest.
     since: u64,
+    /// The last request that has named or forgotten it.
+    named_in: u64,
+    /// The durable end that the leader knows.
+    reported: Offset,
+    /// Whether the leader's session has this position.
+    is_in_step: bool,
     /// Whether it is in `changed`.
     is_changed: bool,
     /// Whether it has had no answer at this position.
     is_awaited: bool,
+}
+
+/// The records of one response in the log of a replica.
+#[derive(Clone, Copy)]
+struct Append {
+    /// The number of the request.
+    response: u64,
+    id: PartitionId,
+    /// The offset after the records.
+    end: Offset,
 }
 
 /// What a request says.
@@ -63,13 +94,13 @@ struct Member {
 pub struct Asking {
     /// Counts the requests of all sessions on this connection.
     pub number: u64,
-    /// How many earlier requests have no response yet.
-    pub unanswered: u8,
+    /// What has become of the earlier responses.
+    pub acknowledgement: Acknowledgement,
     /// The session id.
     pub id: i32,
     /// The session epoch.
     pub epoch: i32,
-    /// The replicas that are new in the session, or have another position.
+    /// The replicas that are new in the session, or have another position. None of them flushes.
     pub named: Vec<(PartitionId, FetchPosition)>,
     /// The replicas that leave the session.
     pub forgotten: Vec<PartitionId>,
@@ -101,26 +132,53 @@ impl Session {
             return;
         }
         let member = self.replicas.entry(id).or_default();
-        let before = std::mem::replace(&mut member.position, position);
+        let before = member.position;
         if before == position {
             return;
         }
-        if let Some(before) = before {
-            self.counts.replicas -= 1;
-            self.counts.flushing -= usize::from(before.is_flushing());
+        let both = before.zip(position);
+        if let Some((before, position)) = both.filter(|(before, now)| only_flushes(before, now))
+            && self.is_acknowledging
+            && member.is_in_step
+        {
+            member.update(&mut self.counts, Some(position), true);
+            if position.durable > before.durable && before.durable == member.reported {
+                self.flushed.push(id);
+                self.has_news = true;
+            }
+            return;
         }
+        member.update(&mut self.counts, position, false);
         if let Some(position) = position {
-            self.counts.replicas += 1;
-            self.counts.flushing += usize::from(position.is_flushing());
             let news = |it: FetchPosition| (it.leader_epoch, it.durable, it.log_start);
-            self.has_news |= before.map(news) != Some(news(position));
+            self.has_news |= !position.is_flushing() && before.map(news) != Some(news(position));
             if before.is_none_or(|before| !position.reads_as(&before)) {
                 member.since = self.sent + 1;
                 member.is_awaited = true;
             }
         }
-        if !std::mem::replace(&mut member.is_changed, true) {
-            self.changed.push(id);
+        member.list(id, &mut self.changed);
+    }
+
+    /// A replica was given the records of the response to `asking`, and stays. `end` is the offset
+    /// after the whole batches among them, and `now` the replica's position. [`Self::set`] follows,
+    /// if that position has changed.
+    pub fn appended(&mut self, id: PartitionId, asking: &Asking, end: Option<Offset>, now: &FetchPosition) {
+        let Some(member) = self.replicas.get_mut(&id) else { return };
+        let Some(before) = member.position else { return };
+        // The leader must compare the logs at each earlier epoch that arrives here.
+        let has_known_epoch = [before.last_fetched_epoch, Some(before.leader_epoch)].contains(&now.last_fetched_epoch);
+        let is_expected = end == Some(now.offset) && now.leader_epoch == before.leader_epoch && has_known_epoch;
+        if is_expected && self.is_acknowledging && member.is_in_step && member.named_in <= asking.number {
+            let FetchPosition { offset, last_fetched_epoch, .. } = *now;
+            let position = FetchPosition { offset, last_fetched_epoch, ..before };
+            member.update(&mut self.counts, Some(position), true);
+            self.appends.push_back(Append { response: asking.number, id, end: offset });
+        } else {
+            member.update(&mut self.counts, Some(before), false);
+            member.since = self.sent + 1;
+            member.is_awaited = true;
+            member.list(id, &mut self.changed);
         }
     }
 
@@ -133,8 +191,8 @@ impl Session {
 
     /// When the next request is due, unless a replica changes or a response comes.
     pub fn due(&self, now: Instant) -> Instant {
-        let Counts { replicas, flushing } = self.counts;
-        if replicas > if self.pacing.pipelines() { 0 } else { flushing } {
+        let Counts { replicas, left_out, .. } = self.counts;
+        if replicas > left_out {
             return self.pacing.due(self.counts, self.has_news, now);
         }
         let closes = replicas == 0 && self.epoch > OPENS && self.pacing.in_flight() == 0;
@@ -152,38 +210,78 @@ impl Session {
         self.has_news = false;
         let number = self.sent;
         let unanswered = self.pacing.in_flight();
-        let mut asking =
-            Asking { number, unanswered, id: self.id, epoch: self.epoch, ..Asking::default() };
+        let mut asking = Asking { number, id: self.id, epoch: self.epoch, ..Asking::default() };
         if self.counts.replicas == 0 {
             *self = Self { sent: number, ..Self::default() }; // Nothing waits for the response.
             return Asking { epoch: CLOSES, ..asking };
         }
         self.pacing.sent();
         self.epoch = self.epoch.checked_add(1).unwrap_or(1);
-        let pipelines = self.pacing.pipelines();
-        let may_name = |position: &FetchPosition| pipelines || !position.is_flushing();
+        if !asking.is_incremental() {
+            self.list_all();
+        }
         asking.named = Vec::with_capacity(self.changed.len());
         for id in self.changed.drain(..) {
             let member = self.replicas.get_mut(&id).expect("it stays until it is forgotten here");
             member.is_changed = false;
-            match member.position.filter(may_name) {
-                Some(position) => asking.named.push((id, position)),
-                None => asking.forgotten.push(id),
+            member.named_in = number;
+            let named = member.position.filter(|position| !position.is_flushing());
+            member.update(&mut self.counts, member.position, named.is_some());
+            match named {
+                Some(position) => {
+                    member.reported = position.durable;
+                    asking.named.push((id, position));
+                }
+                None if asking.is_incremental() => asking.forgotten.push(id),
+                None => {}
             }
             if member.position.is_none() {
                 self.replicas.remove(&id);
             }
         }
-        if asking.is_incremental() {
-            asking.forgotten.sort_unstable();
-            return asking;
-        }
+        asking.forgotten.sort_unstable();
+        asking.acknowledgement = self.acknowledge(unanswered);
+        asking
+    }
+
+    /// Makes a full request name all replicas.
+    fn list_all(&mut self) {
+        self.changed.clear();
+        self.changed.extend(self.replicas.keys());
+        self.changed.sort_unstable_by_key(|id| (self.replicas[id].since, *id));
         for member in self.replicas.values_mut() {
             member.told = None;
             member.is_awaited = true;
         }
-        let named = self.all().into_iter().filter(|(_, position)| may_name(position)).collect();
-        Asking { named, forgotten: Vec::new(), ..asking }
+    }
+
+    /// What the last request says of earlier responses. It has named or forgotten all replicas that were out of step.
+    fn acknowledge(&mut self, unanswered: u8) -> Acknowledgement {
+        let is_flushing = |append: &&Append| {
+            let member = self.replicas.get(&append.id).filter(|it| it.named_in <= append.response);
+            member.and_then(|it| it.position).is_some_and(|it| it.durable < append.end)
+        };
+        let first_unanswered = self.sent - u64::from(unanswered);
+        let first_flushing = self.appends.iter().find(is_flushing).map(|it| it.response);
+        let first_unflushed = first_flushing.map_or(first_unanswered, |it| it.min(first_unanswered));
+        while let Some(append) = self.appends.pop_front_if(|it| it.response < first_unflushed) {
+            if let Some(member) = self.replicas.get_mut(&append.id)
+                && member.named_in <= append.response
+            {
+                member.reported = member.reported.max(append.end);
+            }
+        }
+        let mut ahead = Vec::new();
+        for id in self.flushed.drain(..) {
+            if let Some(member) = self.replicas.get_mut(&id).filter(|it| it.is_in_step)
+                && let Some(position) = member.position.filter(|it| it.durable > member.reported)
+            {
+                member.reported = position.durable;
+                ahead.push((id, position.durable));
+            }
+        }
+        let unflushed = u32::try_from(self.sent - first_unflushed).unwrap_or(u32::MAX);
+        Acknowledgement { unanswered, unflushed, ahead }
     }
 
     /// How many responses must be handled before that to `asking`. `None` if its session has ended.
@@ -197,9 +295,11 @@ impl Session {
         &mut self,
         asking: &Asking,
         session_id: i32,
+        leader: Option<Pipelining>,
         answers: Vec<(PartitionId, LeaderAnswer)>,
     ) -> Vec<Answer> {
         self.id = session_id;
+        self.is_acknowledging = leader.is_some();
         if session_id == NO_SESSION {
             self.epoch = OPENS;
         }
@@ -238,6 +338,12 @@ impl Session {
     pub fn reset(&mut self) {
         self.epoch = OPENS;
         self.pacing = Pacing::default();
+        self.is_acknowledging = false;
+        self.appends.clear();
+        self.flushed.clear();
+        for member in self.replicas.values_mut() {
+            member.update(&mut self.counts, member.position, false);
+        }
     }
 
     fn all(&self) -> Vec<(PartitionId, FetchPosition)> {
@@ -249,7 +355,35 @@ impl Session {
     }
 }
 
+/// Whether a replica's log has at most become more durable.
+fn only_flushes(before: &FetchPosition, now: &FetchPosition) -> bool {
+    now.reads_as(before) && now.log_start == before.log_start && now.durable >= before.durable
+}
+
 impl Member {
+    /// Sets the fields that `counts` depends on.
+    fn update(&mut self, counts: &mut Counts, position: Option<FetchPosition>, is_in_step: bool) {
+        if let Some(before) = self.position {
+            counts.replicas -= 1;
+            counts.flushing -= usize::from(before.is_flushing());
+            counts.left_out -= usize::from(before.is_flushing() && !self.is_in_step);
+        }
+        if let Some(position) = position {
+            counts.replicas += 1;
+            counts.flushing += usize::from(position.is_flushing());
+            counts.left_out += usize::from(position.is_flushing() && !is_in_step);
+        }
+        self.position = position;
+        self.is_in_step = is_in_step;
+    }
+
+    /// Has the next request name or forget it.
+    fn list(&mut self, id: PartitionId, changed: &mut Vec<PartitionId>) {
+        if !std::mem::replace(&mut self.is_changed, true) {
+            changed.push(id);
+        }
+    }
+
     /// What a response says by leaving it out.
     fn unchanged(&self) -> Option<LeaderAnswer> {
         let (high_watermark, log_start) = self.told?;
@@ -273,7 +407,11 @@ mod tests {
     }
 
     fn put_flushing(session: &mut Session, replicas: Range<i32>, durable: i64, offset: i64) {
-        let position = FetchPosition {
+        replicas.for_each(|index| session.set(id(index), Some(position(durable, offset))));
+    }
+
+    fn position(durable: i64, offset: i64) -> FetchPosition {
+        FetchPosition {
             leader: NodeId(1),
             leader_epoch: LeaderEpoch(0),
             offset: Offset(offset),
@@ -281,8 +419,7 @@ mod tests {
             last_fetched_epoch: None,
             log_start: Offset::ZERO,
             high_watermark: Offset::ZERO,
-        };
-        replicas.for_each(|index| session.set(id(index), Some(position)));
+        }
     }
 
     /// Asks, and answers with this session id for these replicas.
@@ -296,7 +433,7 @@ mod tests {
             LeaderAnswer { error_code, ..LeaderAnswer::without_records(Offset(3), Offset(1)) };
         let asking = session.ask();
         let answers = replicas.map(|index| (id(index), answer.clone())).collect();
-        let answers = session.answered(&asking, session_id, answers);
+        let answers = session.answered(&asking, session_id, None, answers);
         session.handled(None, false, session.counts(), Instant(0));
         (asking, answers)
     }
@@ -380,26 +517,112 @@ mod tests {
         assert_eq!(named(&session.ask()), (77, 1, vec![]));
     }
 
-    #[test]
-    fn only_a_leader_that_pipelines_is_asked_for_a_replica_that_flushes() {
+    const PIPELINES: Option<Pipelining> = Some(Pipelining { has_waited: false });
+
+    /// Answers with records for these replicas, which append them. None of their records is durable.
+    fn give(session: &mut Session, asking: &Asking, leader: Option<Pipelining>, replicas: Range<i32>, end: i64) {
+        session.answered(asking, 77, leader, Vec::new());
+        for index in replicas.clone() {
+            session.appended(id(index), asking, Some(Offset(end)), &position(0, end));
+        }
+        put_flushing(session, replicas, 0, end);
+        session.handled(leader, true, session.counts(), Instant(0));
+    }
+
+    /// Replicas 0 and 1 have appended the records below 5 of one response, and those below 9 of the next.
+    fn flushing() -> Session {
         let mut session = opened();
-        put_flushing(&mut session, 0..1, 0, 5);
+        for end in [5, 9] {
+            let asking = session.ask();
+            assert_eq!((asking.named.len(), asking.forgotten.len()), (0, 0));
+            give(&mut session, &asking, PIPELINES, 0..2, end);
+        }
+        session
+    }
+
+    /// The responses that a request does not acknowledge, and the replicas that are ahead of them.
+    fn unflushed(asking: &Asking) -> (u32, Vec<(i32, i64)>) {
+        let ahead = asking.acknowledgement.ahead.iter().map(|(id, end)| (id.index, end.0));
+        (asking.acknowledgement.unflushed, ahead.collect())
+    }
+
+    #[test]
+    fn a_response_is_acknowledged_once_its_records_are_durable() {
+        for (durable, responses) in [(0, 2), (5, 1), (9, 0)] {
+            let mut session = flushing();
+            put_flushing(&mut session, 0..2, durable, 9);
+            let asking = session.ask();
+            assert_eq!((unflushed(&asking), asking.named), ((responses, vec![]), vec![]));
+        }
+    }
+
+    #[test]
+    fn a_slow_disk_delays_no_other_acknowledgement() {
+        let mut session = flushing();
+        put_flushing(&mut session, 1..2, 9, 9);
+        assert_eq!(unflushed(&session.ask()), (2, vec![(1, 9)]));
+        put_flushing(&mut session, 0..1, 5, 9);
+        assert_eq!(session.due(Instant(1)), Instant(1));
+        assert_eq!(unflushed(&session.ask()), (2, vec![]));
+        put_flushing(&mut session, 0..1, 9, 9);
+        assert_eq!(unflushed(&session.ask()), (2, vec![]), "two responses have not arrived");
+    }
+
+    #[test]
+    fn a_replica_that_is_out_of_step_is_forgotten_until_it_has_flushed() {
+        let other_start = FetchPosition { log_start: Offset(1), ..position(1, 9) };
+        let other_epoch = FetchPosition { leader_epoch: LeaderEpoch(1), ..position(0, 9) };
+        for changed in [None, Some(position(0, 5)), Some(other_start), Some(other_epoch)] {
+            let mut session = flushing();
+            session.set(id(0), changed);
+            put_flushing(&mut session, 1..2, 9, 9);
+            let asking = session.ask();
+            assert_eq!((unflushed(&asking), asking.forgotten), ((0, vec![]), vec![id(0)]));
+            put(&mut session, 0..1, 9);
+            assert_eq!(named(&session.ask()).2, [0]);
+        }
+    }
+
+    #[test]
+    fn a_replica_that_has_not_appended_as_the_leader_expects_is_named() {
+        let earlier_epoch = FetchPosition { last_fetched_epoch: Some(LeaderEpoch(-5)), ..position(5, 5) };
+        for (end, now) in [(Some(5), position(0, 0)), (Some(5), position(3, 3)), (None, position(0, 0)), (Some(5), earlier_epoch)] {
+            let mut session = opened();
+            let asking = session.ask();
+            session.answered(&asking, 77, PIPELINES, Vec::new());
+            session.appended(id(0), &asking, end.map(Offset), &now);
+            session.set(id(0), Some(now));
+            assert_eq!(session.ask().named, [(id(0), now)]);
+        }
+    }
+
+    /// The leader returns to the position of the later request, and so forgets the response.
+    #[test]
+    fn a_request_that_has_crossed_a_response_takes_its_replicas_out_of_step() {
+        let mut session = opened();
+        let crossed = session.ask();
+        session.set(id(0), None);
+        session.set(id(1), Some(FetchPosition { high_watermark: Offset(1), ..position(0, 0) }));
+        assert_eq!(named(&session.ask()).2, [1]);
+        give(&mut session, &crossed, PIPELINES, 1..3, 5);
+        assert_eq!(session.ask().forgotten, [id(1)]);
+    }
+
+    #[test]
+    fn no_request_names_a_replica_that_flushes() {
+        let mut session = opened();
+        let asking = session.ask();
+        give(&mut session, &asking, None, 0..1, 5);
         let asking = session.ask();
         assert_eq!((asking.named, asking.forgotten), (vec![], vec![id(0)]));
-        session.handled(
-            Some(Pipelining { has_waited: false }),
-            false,
-            session.counts(),
-            Instant(0),
-        );
-        put_flushing(&mut session, 0..1, 2, 5);
-        assert_eq!(named(&session.ask()), (77, 2, vec![0]));
+
+        let mut session = flushing();
         session.reset();
-        assert_eq!(
-            named(&session.ask()),
-            (77, 0, (1..10).collect()),
-            "it may have been downgraded"
-        );
+        let asking = session.ask();
+        assert_eq!((unflushed(&asking), named(&asking)), ((0, vec![]), (77, 0, (2..10).collect())));
+        session.handled(PIPELINES, false, session.counts(), Instant(0));
+        (2..10).for_each(|index| session.set(id(index), None));
+        assert_eq!(session.due(Instant(1)), Instant::NEVER, "its session would be empty");
     }
 
     #[test]

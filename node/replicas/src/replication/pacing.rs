@@ -27,6 +27,8 @@ pub struct Counts {
     pub replicas: usize,
     /// Those with records that are not durable yet.
     pub flushing: usize,
+    /// Those among them that the leader's session does not have until their flush ends.
+    pub left_out: usize,
 }
 
 /// The requests of one session.
@@ -43,7 +45,7 @@ pub struct Pacing {
 }
 
 impl Pacing {
-    pub fn pipelines(&self) -> bool {
+    fn pipelines(&self) -> bool {
         self.pipelines == Some(true)
     }
 
@@ -108,8 +110,8 @@ mod tests {
     use super::*;
 
     const NOW: Instant = Instant(7);
-    const IDLE: Counts = Counts { replicas: 9, flushing: 0 };
-    const FLUSHING: Counts = Counts { replicas: 9, flushing: 1 };
+    const IDLE: Counts = Counts { replicas: 9, flushing: 0, left_out: 0 };
+    const FLUSHING: Counts = Counts { flushing: 1, ..IDLE };
     const BUSY: Option<Pipelining> = Some(Pipelining { has_waited: false });
     const QUIET: Option<Pipelining> = Some(Pipelining { has_waited: true });
 

@@ -88,6 +88,7 @@ impl Broker {
             node: follower,
             broker_epoch: follower.0.into(),
             is_new: true,
+            acknowledges: true,
             unanswered: 0,
             only_reports: false,
         };

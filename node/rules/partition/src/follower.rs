@@ -72,9 +72,9 @@ pub struct FetchPosition {
     pub leader: NodeId,
     /// CurrentLeaderEpoch.
     pub leader_epoch: LeaderEpoch,
-    /// The log end offset. The leader reads from here.
+    /// FetchOffset: the log end offset. A request may name it only once the whole log is durable.
     pub offset: Offset,
-    /// FetchOffset. Everything below it is durable here.
+    /// Everything below this offset is durable here.
     pub durable: Offset,
     /// LastFetchedEpoch. `None` if no batch here has an epoch.
     pub last_fetched_epoch: Option<LeaderEpoch>,

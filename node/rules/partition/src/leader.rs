@@ -73,7 +73,7 @@ pub struct FollowerFetch {
     pub broker_epoch: i64,
     /// CurrentLeaderEpoch. `None` if the request has none.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// The follower's log end offset, from which it reads.
+    /// The offset from which it reads. All earlier records were sent to it.
     pub offset: Offset,
     /// The end of the follower's durable records. It is not above `offset`.
     pub durable: Offset,
@@ -85,6 +85,15 @@ pub struct FollowerFetch {
     pub log_start: Offset,
     /// Its high watermark (Fetch v18). `None` if the request has none.
     pub high_watermark: Option<Offset>,
+}
+
+/// When a follower's fetch reaches this replica.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Arrival {
+    /// The response waits for this replica's answer.
+    BeforeResponse,
+    /// The response does not wait for it.
+    AnyTime,
 }
 
 /// The answer to a follower's fetch.
@@ -404,6 +413,29 @@ impl<A, W> Replica<A, W> {
         now: Instant,
         effects: &mut Vec<Effect<A, W>>,
     ) -> Result<FollowerAnswer, Refused> {
+        self.note_position(fetch, Arrival::BeforeResponse, epochs, now, effects)
+    }
+
+    /// As `follower_fetched`, for a fetch that acknowledges records and does not read this
+    /// partition. Its response may be sent already, so it confirms no leadership (`confirm.rs`).
+    pub fn follower_flushed(
+        &mut self,
+        fetch: &FollowerFetch,
+        epochs: &impl EpochCache,
+        now: Instant,
+        effects: &mut Vec<Effect<A, W>>,
+    ) -> Result<FollowerAnswer, Refused> {
+        self.note_position(fetch, Arrival::AnyTime, epochs, now, effects)
+    }
+
+    fn note_position(
+        &mut self,
+        fetch: &FollowerFetch,
+        arrival: Arrival,
+        epochs: &impl EpochCache,
+        now: Instant,
+        effects: &mut Vec<Effect<A, W>>,
+    ) -> Result<FollowerAnswer, Refused> {
         self.now = self.now.max(now);
         let answer = self.follower_reads(fetch, epochs)?;
         let (Role::Leader(leader), FollowerAnswer::Next(_)) = (&mut self.role, answer) else {
@@ -425,7 +457,7 @@ impl<A, W> Replica<A, W> {
             },
             fetch.unanswered,
         );
-        if follower.rounds.fetched(leader.round, fetch.unanswered) {
+        if arrival == Arrival::BeforeResponse && follower.rounds.fetched(leader.round, fetch.unanswered) {
             self.waits.ring(On::Confirmation, effects);
         }
         if before.map(|last| last.log_start) != Some(fetch.log_start) {

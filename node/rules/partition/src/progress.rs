@@ -39,13 +39,13 @@ pub struct LastFetch {
     pub at: Instant,
     /// Its fetch offset. The follower holds everything below it, as its own durability mode requires.
     pub end: Offset,
-    /// The end of its log, with the records that it still flushes.
+    /// The end of its log, with the records that are on their way or not yet durable.
     pub received: Offset,
     /// Its log start offset.
     pub log_start: Offset,
     /// The broker epoch in the request. -1 if there is none.
     pub broker_epoch: i64,
-    /// The leader's log end offset at that time.
+    /// The leader's log end offset at that time, or when it was last told to the fetch sessions.
     pub leader_end: Offset,
 }
 

@@ -58,23 +58,35 @@ impl<A, W> Replica<A, W> {
     /// Whether a repetition of the last fetch of `node` would change nothing but its time, and get the same answer. That holds until
     /// the next change of [`On::LogEnd`].
     pub fn follower_may_rest(&self, node: NodeId) -> bool {
+        self.high_watermark == self.log.end && self.follower_is_settled(node)
+    }
+
+    /// The same, except that the answer may have a higher high watermark.
+    pub fn follower_is_settled(&self, node: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        self.high_watermark == self.log.end
-            && leader.isr.is_settled()
+        leader.isr.is_settled()
             && leader.isr.committed().contains(&node)
             && leader.follower(node).is_some_and(|follower| leader.is_done(follower, self.log.end))
     }
 
-    /// The session of `node` has repeated its last fetch at `at`. There was no append between that fetch and `at`.
+    /// The session of `node` has repeated its last fetch at `at`. Each append between that fetch and
+    /// `at` was followed by [`Self::sessions_told`].
     pub fn follower_repeated(&mut self, node: NodeId, at: Instant) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(follower) = leader.followers.iter_mut().find(|it| it.node == node) else { return };
-        if let Some(last) = &mut follower.last
-            && last.end >= last.leader_end
-            && last.at < at
-        {
-            last.at = at;
+        let Some(last) = follower.last.as_mut().filter(|last| last.at < at) else { return };
+        last.at = at;
+        if last.end >= last.leader_end {
             follower.caught_up = follower.caught_up.max(Some(at));
+        }
+    }
+
+    /// The followers' sessions were told of the log's new end. Until a follower reports the new
+    /// records as durable, the requests of its session do not show it caught up.
+    pub fn sessions_told(&mut self) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        for last in leader.followers.iter_mut().filter_map(|it| it.last.as_mut()) {
+            last.leader_end = self.log.end;
         }
     }
 

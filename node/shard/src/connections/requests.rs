@@ -179,7 +179,7 @@ impl<'a> Requests<'a> {
         let unanswered = if row.overlaps { client.limits.request_bytes } else { 0 };
         let has_quota = client.limits.pace(Kind::Request).is_some();
         let is_pipelined =
-            matches!(&request.body, RequestBody::Fetch(it) if fetch::unanswered(it).is_some());
+            matches!(&request.body, RequestBody::Fetch(it) if fetch::acknowledgement(it).is_some());
         handle.timed.set(dispatch::timed(&request.body));
         handle.awaits_others.set(row.wait != Wait::Short);
         let answer = dispatch::answer(shard, self.state, &handle.waiting, request);

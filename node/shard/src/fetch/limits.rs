@@ -1,15 +1,24 @@
 //! How many bytes a fetch wants, and how long it waits for them.
 
+use crate::shard::Shard;
 use flowstone_base::refusal::Refusal;
 use flowstone_replicas::fetch::places::{Place, Places};
 use flowstone_replicas::fetch::reader::Reader;
 use flowstone_replicas::fetch::session::PartitionKey;
-use flowstone_runtime::now;
-use flowstone_types::Instant;
+use flowstone_runtime::{now, turn_began};
+use flowstone_types::{Instant, millis};
 use std::time::Duration;
 
 /// A fetch with many partitions waits this long for records while other fetches wait for that memory.
 const CROWDED_WAIT_MAX: Duration = Duration::from_millis(500);
+/// A follower learns a high watermark within this part of `replica.fetch.wait.max.ms`: 100 ms by default.
+const HIGH_WATERMARK_WAIT_SHARE: u32 = 5;
+
+/// When a follower must learn the high watermark of records that it gets now, unless further records carry it.
+pub fn high_watermarks_due(shard: &Shard) -> Instant {
+    let wait = millis(shard.view.config().settings.replica_fetch_wait_ms_max);
+    turn_began().after(wait / HIGH_WATERMARK_WAIT_SHARE)
+}
 
 /// How many bytes a fetch wants, and how long it waits for them.
 pub struct FetchLimits {

@@ -1,13 +1,14 @@
 //! Reads the partitions of a fetch, on any shard, until there are enough bytes.
 //!
 //! Each round reads the partitions that are due: all of a request without a session, and of a session those that were named
-//! or have changed. It leaves a watch at each partition without records. If there are too few bytes, the next round starts
+//! or have changed. It leaves a watch at each of them. If there are too few bytes, the next round starts
 //! when a partition changes, until the time is over. Only reads from tiered storage poll.
 //!
 //! | file | job |
 //! |---|---|
 //! | `limits.rs` | how many bytes the fetch wants, and what ends its wait |
 //! | `lookup.rs` | finds the partitions, and checks the permissions |
+//! | `flushes.rs` | passes a follower's acknowledgements to the partitions |
 //! | `division.rs` | divides the bytes of the response among the partitions (pure) |
 //! | `round.rs`, `remote.rs` | read the partitions, on this shard and on others |
 //!
@@ -15,6 +16,7 @@
 //! before its limits do, the first partition is served in any case, and the others shard by shard.
 
 mod division;
+mod flushes;
 mod limits;
 mod lookup;
 mod remote;
@@ -36,7 +38,7 @@ use flowstone_runtime::{now, turn_began};
 use flowstone_security::permissions::Permissions;
 use flowstone_types::AclOperation;
 use futures_lite::future::or;
-use limits::EarlyEnd;
+use limits::{EarlyEnd, high_watermarks_due};
 use lookup::{Lookup, Sender};
 use round::Round;
 use std::rc::Rc;
@@ -74,6 +76,11 @@ pub async fn read(
     if lookup.sender == Sender::Follower && limits.is_session {
         places.changes().heard(now());
     }
+    if places.has_flushed() {
+        // A follower that has lost its permission has no resting partitions after this.
+        places.refresh(lookup.standpoint(&limits.reader));
+        flushes::tell(shard, places, &limits.reader).await;
+    }
     let memory = &shard.connections.memory;
     let budgets = memory.for_responses(lookup.sender == Sender::Follower);
     let mut early_end = EarlyEnd::new(&limits);
@@ -83,6 +90,10 @@ pub async fn read(
     let mut longest_wait = None;
     loop {
         places.refresh(lookup.standpoint(&limits.reader));
+        if places.late_due_at(|| high_watermarks_due(shard)) <= turn_began() {
+            places.take_late();
+            limits.until = turn_began();
+        }
         if lookup.sender == Sender::Consumer && permissions.needs_foresight() {
             Box::pin(lookup.ask_policy(places)).await;
         }
@@ -118,7 +129,8 @@ pub async fn read(
         places.rest_unchanged(results.into_iter().map(resting));
         limits.reader = limits.reader.seen();
         has_waited = true;
-        let until = limits.until.min(early_end.yields_at);
+        let late_due_at = places.late_due_at(|| high_watermarks_due(shard));
+        let until = limits.until.min(early_end.yields_at).min(late_due_at);
         let since = turn_began();
         shard.replicas.work.waiting.wait(waiting, places.changes(), until).await;
         waited_nanos += turn_began().0 - since.0;

@@ -26,7 +26,7 @@ pub struct RemoteRead {
     pub room: Room,
     /// The bytes that it has within its limit, if an earlier pass has told.
     pub has: Option<usize>,
-    /// What to leave at the partition if it has too few records.
+    /// What to leave at the partition, if the fetch waits or has a session.
     pub watch: Option<WatchRef>,
 }
 
@@ -65,8 +65,7 @@ impl RemoteReads {
         self.by_owner.is_empty()
     }
 
-    /// Reads all partitions. `wants_all` says that the fetch waits even for partitions that have some records. Also returns the
-    /// longest wait for a shard.
+    /// Reads all partitions. Also returns the longest wait for a shard.
     ///
     /// The memory is divided before any shard is asked: evenly while nobody knows which partitions have records, and in the order
     /// of the response after that. A partition that needs more than its shard has got waits for its turn.
@@ -74,7 +73,6 @@ impl RemoteReads {
         self,
         shard: &Shard,
         reader: &Reader,
-        wants_all: bool,
         memory: &mut ResponseMemory,
     ) -> (Vec<(usize, Attempt)>, Option<(u64, Cause)>) {
         let count = self.by_owner.len();
@@ -90,7 +88,7 @@ impl RemoteReads {
             let allowed = memory.allow(need);
             let reader = reader.clone();
             let work = move |owner: &Rc<Shard>| {
-                read_here(Rc::clone(owner), reader, reads, allowed, wants_all)
+                read_here(Rc::clone(owner), reader, reads, allowed)
             };
             let cause = Cause::Shard(owner as u16);
             let began = turn_began();
@@ -114,23 +112,20 @@ async fn read_here(
     reader: Reader,
     reads: Vec<RemoteRead>,
     mut memory: Allowance,
-    wants_all: bool,
 ) -> Results {
     let mut attempts = Vec::with_capacity(reads.len());
     for read in reads {
         if !shard.owners.is_here(read.id) {
             let of_owner;
             (of_owner, memory) =
-                pass_on(Rc::clone(&shard), reader.clone(), read, memory, wants_all).await;
+                pass_on(Rc::clone(&shard), reader.clone(), read, memory).await;
             attempts.extend(of_owner);
             continue;
         }
         let RemoteRead { index, id, wanted, room, watch, .. } = read;
         let attempt = match shard.replicas.for_reading(id) {
             Ok(partition) => {
-                if let Some(watch) = &watch
-                    && (wants_all || !reader.has_more(&partition, &wanted))
-                {
+                if let Some(watch) = &watch {
                     reader.watch(&partition, &wanted, watch);
                 }
                 let attempt = read_partition(&partition, &wanted, &reader, room, &mut memory).await;
@@ -153,7 +148,6 @@ fn pass_on(
     reader: Reader,
     read: RemoteRead,
     memory: Allowance,
-    wants_all: bool,
 ) -> Pin<Box<dyn Future<Output = Results>>> {
     Box::pin(async move {
         let began = turn_began();
@@ -161,7 +155,7 @@ fn pass_on(
         let wait = causes::since(began, Cause::Move);
         let owner = shard.owners.of(read.id);
         let work = move |owner: &Rc<Shard>| {
-            read_here(Rc::clone(owner), reader, vec![read], memory, wants_all)
+            read_here(Rc::clone(owner), reader, vec![read], memory)
         };
         let (mut attempts, memory) = shard.call(owner, work).await;
         for read in attempts.iter_mut().flat_map(|(_, attempt)| &mut attempt.result) {

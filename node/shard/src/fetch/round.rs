@@ -159,12 +159,12 @@ impl<'a> Round<'a> {
                 }
             };
             match partition {
-                Ok(partition) => self.read_here(index, &partition, reader, only_counts).await,
+                Ok(partition) => self.read_here(index, &partition, reader).await,
                 Err(refusal) => self.take(index, Attempt::last(Err(refusal))),
             }
         }
         if !elsewhere.is_empty() {
-            let reads = Box::pin(elsewhere.read(shard, reader, only_counts, &mut self.memory));
+            let reads = Box::pin(elsewhere.read(shard, reader, &mut self.memory));
             let (attempts, longest_wait) = reads.await;
             self.longest_wait = self.longest_wait.max(longest_wait);
             for (index, attempt) in attempts {
@@ -180,17 +180,15 @@ impl<'a> Round<'a> {
         index: usize,
         partition: &Rc<Partition>,
         reader: &Reader,
-        only_counts: bool,
     ) {
         let place = self.places.at(index);
         let needs_watch = self.needs_watch();
-        let has_more = reader.has_more(partition, &place.wanted);
-        if needs_watch && (only_counts || !has_more) {
+        if needs_watch {
             reader.watch(partition, &place.wanted, place.watch());
         }
         let room = self.division.room(index);
         let mut allowance = Allowance::default();
-        if has_more {
+        if reader.has_more(partition, &place.wanted) {
             let bytes = self.limit(index).min(room.bytes);
             allowance = self.memory.allow(self.division.memory(bytes, self.memory.left()));
         }
@@ -246,6 +244,7 @@ impl<'a> Round<'a> {
             read.parts = Vec::new();
             read.aborted = Vec::new();
             read.has_more = true;
+            read.is_at_rest = false;
         }
     }
 

@@ -26,7 +26,7 @@ use flowstone_runtime::now;
 use flowstone_types::{NodeId, Offset, TOPIC_NAME_BYTES_MAX, Uuid, millis};
 use flowstone_wire::fetch::Few;
 use flowstone_wire::messages::{FetchRequest, FetchResponse, TopicName};
-use flowstone_wire::pipelining::{LogEnd, Pipelining, Unanswered};
+use flowstone_wire::pipelining::{Acknowledgement, Pipelining};
 use flowstone_wire::{ErrorCode, string};
 use std::future::ready;
 
@@ -52,7 +52,6 @@ pub(super) async fn answer(
     let Call { shard, client, permissions, began, .. } = call;
     let call = Call { began: client.arrived(began), ..call };
     let is_follower = follower(&request).is_some();
-    let unanswered = unanswered(&request);
     let mut plan = match plan(shard, client, sessions, &request) {
         Ok(plan) => plan,
         Err(code) => {
@@ -60,7 +59,10 @@ pub(super) async fn answer(
             return without_partitions(call, is_follower, response);
         }
     };
-    let limits = limits(shard, client, &plan, &request);
+    let is_session = plan.session_id != 0;
+    let unanswered = acknowledgement(&request).filter(|_| is_session).map(|it| acknowledge(&mut plan, it));
+    let acknowledges = unanswered.is_some();
+    let limits = limits(shard, client, &plan, &request, unanswered);
     let isolation = limits.reader.isolation();
     // The request keeps its frame in memory, and a fetch at the log's end may wait long.
     drop(request);
@@ -72,7 +74,6 @@ pub(super) async fn answer(
         Timeline::of_fetch(shard.index, client.queued_nanos, began, waited_nanos, &reads, awaited);
     let partition = |(_, at)| Some(plan.places.at(at).found().ok()?.id);
     shard.stages.note_ready(Timed::fetch(is_follower), &timeline, partition);
-    let is_session = plan.session_id != 0;
     let bytes = reads.iter().flatten().map(|read| read.bytes).sum();
     if !is_follower {
         client.transfers(bytes);
@@ -93,11 +94,7 @@ pub(super) async fn answer(
             }
         }
     }
-    let pipelining = (unanswered.is_some() && is_session).then_some(Pipelining { has_waited });
-    if pipelining.is_some() {
-        let mut slices = reads.iter().flatten().flat_map(|read| &read.parts);
-        plan.places.count_response(slices.any(|slice| !slice.is_empty()));
-    }
+    let pipelining = acknowledges.then_some(Pipelining { has_waited });
     let told = with_news(&mut plan, &reads);
     let large =
         if bytes < ORIGIN_BYTES_MIN { Vec::new() } else { large_reads(plan.places, &reads) };
@@ -117,7 +114,7 @@ pub(super) async fn answer(
         }
         reply => reply,
     };
-    plan.places.answered(reads.iter().map(outcome), is_session);
+    plan.places.answered(reads.iter().map(|read| outcome(read, acknowledges)), is_session);
     Box::pin(ready(reply))
 }
 
@@ -175,19 +172,30 @@ fn plan<'a>(
     })
 }
 
+/// Applies a follower's acknowledgement to its session. Returns how many of its earlier fetches had
+/// no response when it sent this one.
+fn acknowledge(plan: &mut Plan<'_, PartitionKey>, acknowledgement: Acknowledgement) -> u8 {
+    let Acknowledgement { unanswered, unflushed, ahead } = acknowledgement;
+    let ahead = ahead.into_iter().map(|(id, durable)| (key(&TopicName::default(), id.topic, id.index), durable.0));
+    plan.acknowledge(unflushed, ahead);
+    unanswered
+}
+
+/// `unanswered` is `None` unless the request is from a follower that acknowledges responses.
 fn limits(
     shard: &Shard,
     client: &Client,
     plan: &Plan<'_, PartitionKey>,
     request: &FetchRequest,
+    unanswered: Option<u8>,
 ) -> FetchLimits {
-    let unanswered = unanswered(request);
     let only_reports = unanswered.is_some_and(|count| plan.places.had_records_in_last(count));
     let reader = match follower(request) {
         Some(node) => Reader::Follower {
             node,
             broker_epoch: request.replica_state.replica_epoch,
             is_new: true,
+            acknowledges: unanswered.is_some(),
             unanswered: unanswered.unwrap_or(0),
             only_reports,
         },
@@ -227,11 +235,11 @@ pub fn follower(request: &FetchRequest) -> Option<NodeId> {
     (id >= 0).then_some(NodeId(id))
 }
 
-/// How many of the follower's earlier fetches had no response when it sent this one. `None` unless
-/// the request is from a follower that pipelines its fetches.
-pub fn unanswered(request: &FetchRequest) -> Option<u8> {
+/// What has become of the earlier responses. `None` unless the request is from a follower that
+/// pipelines its fetches.
+pub fn acknowledgement(request: &FetchRequest) -> Option<Acknowledgement> {
     follower(request)?;
-    Unanswered::of(&request.unknown_tags).map(|it| it.0)
+    Acknowledgement::of(&request.unknown_tags)
 }
 
 fn consumer(shard: &Shard, client: &Client, request: &FetchRequest) -> Reader {
@@ -253,9 +261,7 @@ fn wanted(request: &FetchRequest) -> impl Iterator<Item = Wanted<PartitionKey>> 
         let id = topic.topic_id;
         topic.partitions.iter().map(move |partition| Wanted {
             key: key(&name, id, partition.partition),
-            offset: LogEnd::of(&partition.unknown_tags)
-                .map_or(i64::MIN, |it| it.0)
-                .max(partition.fetch_offset),
+            offset: partition.fetch_offset,
             durable: partition.fetch_offset,
             max_bytes: partition.partition_max_bytes,
             current_leader_epoch: partition.current_leader_epoch,
@@ -284,9 +290,14 @@ fn key(topic: &TopicName, topic_id: Uuid, index: i32) -> PartitionKey {
     PartitionKey { topic: topic.clone(), topic_id, index }
 }
 
-fn outcome(read: &ReadResult) -> Outcome {
+/// `acknowledges` says that the response is for a follower that acknowledges responses.
+fn outcome(read: &ReadResult, acknowledges: bool) -> Outcome {
     match read {
         Ok(read) if read.is_moved => Outcome::Refused,
+        Ok(read) if read.bytes > 0 && acknowledges => {
+            Outcome::Sent { end: read.next.0, rests: read.is_at_rest }
+        }
+        Ok(read) if read.bytes > 0 && read.is_at_rest => Outcome::RestsAt(read.next.0),
         Ok(read) if read.is_at_rest => Outcome::Rests,
         Ok(read) if read.awaits_store => Outcome::AwaitsStore,
         Ok(read) if read.is_left_out() => Outcome::LeftOut,

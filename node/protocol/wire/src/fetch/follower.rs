@@ -4,16 +4,16 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use flowstone_schema::extensions::{FETCH_LOG_END, FETCH_PIPELINING, FETCH_UNANSWERED};
+use flowstone_schema::extensions::{FETCH_ACKNOWLEDGEMENT, FETCH_PIPELINING};
 use flowstone_schema::{DecodeError, Encoding, Field, Problem, Reader, Writer, read_tags};
 use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Uuid};
 
-use super::{Few, NO_TAGS, put_compact_length, put_tag};
+use super::{Few, NO_TAGS, put_compact_length, put_tag, put_varint};
 use crate::EncodeError;
 use crate::client::{self, ResponseError};
 use crate::messages::FetchRequest;
 use crate::messages::fetch_response::{AbortedTransaction, EpochEndOffset};
-use crate::pipelining::{LogEnd, Pipelining, Unanswered};
+use crate::pipelining::{Acknowledgement, Pipelining};
 use crate::tombstones::ExpiredBelow;
 
 /// From this version on, the replica id is in the tagged field ReplicaState (KIP-903).
@@ -26,6 +26,8 @@ const REPLICA_STATE: u32 = 1;
 const HIGH_WATERMARK: u32 = 1;
 /// The tag of Kafka's field DivergingEpoch in a partition of a response.
 const DIVERGING_EPOCH: u32 = 0;
+/// The bytes of a partition of a response without records.
+const PARTITION_BYTES_MIN: usize = 37;
 
 /// A follower's Fetch request.
 pub struct FollowerRequest<'a> {
@@ -45,8 +47,8 @@ pub struct FollowerRequest<'a> {
     pub session_id: i32,
     /// The number of this request in that session.
     pub session_epoch: i32,
-    /// How many earlier requests have no response yet.
-    pub unanswered: Unanswered,
+    /// What has become of the earlier responses.
+    pub acknowledgement: &'a Acknowledgement,
     /// The partitions. Consecutive partitions of one topic are encoded as one topic entry.
     pub partitions: Few<FollowerPartition>,
     /// The partitions that leave the session.
@@ -59,10 +61,8 @@ pub struct FollowerPartition {
     pub id: PartitionId,
     /// The leader epoch that the follower knows.
     pub current_leader_epoch: LeaderEpoch,
-    /// The end of the follower's durable records.
+    /// The end of the follower's log, all of which is durable.
     pub fetch_offset: Offset,
-    /// The follower's log end offset, if that is above the fetch offset.
-    pub log_end: Option<LogEnd>,
     /// The epoch of the follower's last batch, or [`LeaderEpoch::NONE`].
     pub last_fetched_epoch: LeaderEpoch,
     /// The follower's log start offset.
@@ -154,7 +154,9 @@ impl FollowerRequest<'_> {
             state[4..12].copy_from_slice(&self.broker_epoch.to_be_bytes());
             put_tag(REPLICA_STATE, &state, out);
         }
-        put_tag(FETCH_UNANSWERED, &[self.unanswered.0], out);
+        put_varint(FETCH_ACKNOWLEDGEMENT as usize, out);
+        put_varint(self.acknowledgement.bytes(), out);
+        self.acknowledgement.write(|bytes| out.put(bytes));
     }
 }
 
@@ -186,12 +188,9 @@ impl FollowerPartition {
         out.put(&self.log_start.0.to_be_bytes());
         out.put(&max_bytes.to_be_bytes());
         let tells = version >= HIGH_WATERMARK_SINCE && self.high_watermark.0 != i64::MAX;
-        out.put(&[u8::from(tells) + u8::from(self.log_end.is_some())]);
+        out.put(&[u8::from(tells)]);
         if tells {
             put_tag(HIGH_WATERMARK, &self.high_watermark.0.to_be_bytes(), out);
-        }
-        if let Some(LogEnd(end)) = self.log_end {
-            put_tag(FETCH_LOG_END, &end.to_be_bytes(), out);
         }
     }
 }
@@ -209,11 +208,13 @@ impl LeaderResponse {
         i32::read(encoding, reader)?; // ThrottleTimeMs
         let error_code = i16::read(encoding, reader)?;
         let session_id = i32::read(encoding, reader)?;
-        // The peer's counts may be false, so the list grows only as its partitions are read.
+        // The peer's counts may be false, so the list grows only as far as the frame has bytes.
         let mut partitions = Vec::new();
         for _ in 0..array_length(reader)? {
             let topic = Uuid::read(encoding, reader)?;
-            for _ in 0..array_length(reader)? {
+            let count = array_length(reader)? as usize;
+            partitions.reserve(count.min(reader.remaining() / PARTITION_BYTES_MIN));
+            for _ in 0..count {
                 let id = PartitionId { topic, index: i32::read(encoding, reader)? };
                 partitions.push((id, LeaderAnswer::read(encoding, reader)?));
             }
@@ -294,18 +295,14 @@ mod tests {
     /// The same request in the structs of `messages`.
     fn as_structs(own: &FollowerRequest<'_>, version: i16) -> FetchRequest {
         let partition = |own_partition: &FollowerPartition| {
-            let mut partition = FetchPartition::default()
+            FetchPartition::default()
                 .with_partition(own_partition.id.index)
                 .with_current_leader_epoch(own_partition.current_leader_epoch.0)
                 .with_fetch_offset(own_partition.fetch_offset.0)
                 .with_last_fetched_epoch(own_partition.last_fetched_epoch.0)
                 .with_log_start_offset(own_partition.log_start.0)
                 .with_partition_max_bytes(own.partition_max_bytes)
-                .with_high_watermark(own_partition.high_watermark.0);
-            if let Some(end) = own_partition.log_end {
-                end.add_to(&mut partition.unknown_tags);
-            }
-            partition
+                .with_high_watermark(own_partition.high_watermark.0)
         };
         let topics = own.partitions.chunk_by(|a, b| a.id.topic == b.id.topic).map(|of_topic| {
             FetchTopic::default()
@@ -330,7 +327,7 @@ mod tests {
             .with_session_epoch(own.session_epoch)
             .with_topics(topics.collect())
             .with_forgotten_topics_data(forgotten.collect());
-        own.unanswered.add_to(&mut request.unknown_tags);
+        own.acknowledgement.add_to(&mut request.unknown_tags);
         request
     }
 
@@ -348,10 +345,14 @@ mod tests {
                     id: *id,
                     current_leader_epoch: LeaderEpoch(below(1 << 31) as i32),
                     fetch_offset: Offset(below(1 << 60)),
-                    log_end: (below(2) == 0).then(|| LogEnd(below(1 << 60))),
                     last_fetched_epoch: LeaderEpoch(below(3) as i32 - 1),
                     log_start: Offset(below(1 << 60)),
                     high_watermark: Offset(if below(2) == 0 { i64::MAX } else { below(1 << 60) }),
+                };
+                let acknowledgement = Acknowledgement {
+                    unanswered: case as u8 % 4,
+                    unflushed: case as u32,
+                    ahead: ids.iter().step_by(2).map(|id| (*id, Offset(case as i64))).collect(),
                 };
                 let own = FollowerRequest {
                     replica: NodeId(case as i32),
@@ -362,7 +363,7 @@ mod tests {
                     partition_max_bytes: 1 << 20,
                     session_id: 77,
                     session_epoch: case as i32 - 1,
-                    unanswered: Unanswered(case as u8 % 4),
+                    acknowledgement: &acknowledgement,
                     partitions: ids.iter().map(partition).collect(),
                     forgotten: &ids[..ids.len() * (case % 3) / 2],
                 };

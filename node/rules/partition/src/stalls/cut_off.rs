@@ -71,7 +71,8 @@ impl<A, W> Replica<A, W> {
         matches!(&self.role, Role::Leader(leader) if leader.cut_off.is_some())
     }
 
-    pub(crate) fn sends_consumers_away(&self) -> bool {
+    /// Whether a consumer at the end of the log is refused now.
+    pub fn sends_consumers_away(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.cut_off.is_some_and(|it| it.refuses_consumers))
     }
 }

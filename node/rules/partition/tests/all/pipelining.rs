@@ -72,6 +72,24 @@ fn only_a_fetch_that_was_sent_after_an_answer_confirms_the_leader() {
     }
 }
 
+/// The shard of the partition may get an acknowledgement after the response to its request is sent.
+#[test]
+fn an_acknowledgement_commits_records_and_confirms_no_leader() {
+    let mut sut = Sut::leading(&[1, 2]);
+    sut.append(20);
+    let asked = sut.replica.ask_followers(&mut Vec::new()).unwrap();
+    for durable in [12, 15, 20] {
+        let epochs = Cache(&sut.epochs, Offset(20));
+        let flushed = request(20, durable, 0);
+        sut.replica.follower_flushed(&flushed, &epochs, sut.now, &mut Vec::new()).unwrap();
+        assert_eq!(sut.high_watermark(), durable);
+    }
+    for confirms in [false, true] {
+        fetch(&mut sut, 20, 20, 0);
+        assert_eq!(sut.replica.is_confirmed(asked), Ok(confirms));
+    }
+}
+
 #[test]
 fn a_waiting_fetch_is_answered_if_a_late_one_has_told_less() {
     let mut sut = Sut::leading(&[1, 2, 3]);

@@ -48,6 +48,17 @@ fn a_session_says_nothing_for_a_follower_that_lacks_records() {
     assert_eq!(proposed(&sut.tick(2 * LAG)), Some(vec![1, 2]));
 }
 
+/// The leader has sent the records, and the follower's disk hangs.
+#[test]
+fn a_session_says_nothing_for_a_follower_that_has_not_acknowledged_an_append() {
+    let mut sut = at_rest();
+    sut.append(20);
+    sut.replica.sessions_told();
+    sut.fetch(2, 20);
+    sut.replica.follower_repeated(NodeId(3), sut.now.after(2 * LAG));
+    assert_eq!(proposed(&sut.tick(2 * LAG)), Some(vec![1, 2]));
+}
+
 #[test]
 fn a_follower_rests_only_while_nothing_is_expected_of_it() {
     let may_rest = |sut: &Sut| [2, 3].map(|node| sut.replica.follower_may_rest(NodeId(node)));
@@ -56,6 +67,7 @@ fn a_follower_rests_only_while_nothing_is_expected_of_it() {
     sut.append(20);
     sut.fetch(2, 20);
     assert_eq!(may_rest(&sut), [false, false], "the high watermark will move");
+    assert_eq!([2, 3].map(|node| sut.replica.follower_is_settled(NodeId(node))), [true, false]);
     sut.fetch(3, 20);
     sut.replica.take_changes();
     sut.apply(&told(1, 5, 21, &[1, 2, 3], &[1, 2]));
