@@ -316,6 +316,7 @@ impl Field for Bytes {
     fn write(&self, encoding: Encoding, out: &mut Writer) -> Result<(), EncodeError> {
         if let Some(slices) = out.replacements.next() {
             OldLength::I32.write(encoding, Some(slices.iter().map(Self::len).sum()), out)?;
+            out.replaced_at.push(out.written());
             for slice in slices {
                 out.share(slice);
             }

@@ -12,8 +12,12 @@ pub struct Writer {
     pub(crate) bytes: Vec<u8>,
     /// Long byte fields, each with the position in `bytes` before which it belongs.
     shared: Vec<(usize, Bytes)>,
+    /// The total length of `shared`.
+    shared_bytes: usize,
     /// The slices that are written in place of the next byte fields.
     pub(crate) replacements: IntoIter<Vec<Bytes>>,
+    /// The position of the first byte of each replacement so far.
+    pub(crate) replaced_at: Vec<usize>,
 }
 
 impl Writer {
@@ -29,23 +33,30 @@ impl Writer {
         self.replacements = slices.into_iter();
     }
 
+    /// Takes the position of each list of [`Writer::replace_byte_fields`] that was written.
+    pub fn take_replaced_positions(&mut self) -> Vec<usize> {
+        core::mem::take(&mut self.replaced_at)
+    }
+
     /// Appends a copy of `bytes`.
     #[inline]
     pub fn put(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    pub(crate) fn share(&mut self, bytes: Bytes) {
+    /// Appends `bytes` without a copy, unless they are few.
+    pub fn share(&mut self, bytes: Bytes) {
         if bytes.len() < COPIED_BELOW {
             self.put(&bytes);
         } else {
+            self.shared_bytes += bytes.len();
             self.shared.push((self.bytes.len(), bytes));
         }
     }
 
     /// The number of bytes so far.
-    pub fn written(&self) -> usize {
-        self.bytes.len() + self.shared.iter().map(|(_, slice)| slice.len()).sum::<usize>()
+    pub const fn written(&self) -> usize {
+        self.bytes.len() + self.shared_bytes
     }
 
     /// The most parts that [`Writer::into_parts`] appends.

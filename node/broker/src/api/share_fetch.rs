@@ -50,7 +50,7 @@ impl Serve for ShareFetchRequest {
             enforce::charge(broker, client, &[Kind::Request, Kind::Fetch], bytes);
         let response = response_to::<Self>(response);
         response.note_refusal(&client.last_refusal);
-        let reply = response.encode_fetch(broker, reply_to, false, records, began);
+        let (reply, _) = response.encode_fetch(broker, reply_to, false, records, began);
         Box::pin(ready(match (reply, memory) {
             (Reply::Parts(parts), Some(memory)) => Reply::Fetched(parts, memory, Vec::new()),
             (reply, _) => reply,

@@ -34,16 +34,19 @@ impl ReplyTo {
     /// Appends the whole frame with its length prefix to `parts`, and returns its length in bytes. The records
     /// of a Fetch are separate parts that are not copied. Appends nothing after an error.
     pub fn encode(self, body: &ResponseBody, parts: &mut Vec<Bytes>) -> Result<usize, EncodeError> {
-        self.encode_fetch(body, Vec::new(), parts)
+        let before = parts.len();
+        self.encode_fetch(body, Vec::new(), parts)?;
+        Ok(parts[before..].iter().map(Bytes::len).sum())
     }
 
     /// The same. `records` has the record slices of a Fetch or ShareFetch response, in the order of its partitions.
+    /// Returns the position of each partition's records in the frame.
     pub fn encode_fetch(
         self,
         body: &ResponseBody,
         records: Vec<Vec<Bytes>>,
         parts: &mut Vec<Bytes>,
-    ) -> Result<usize, EncodeError> {
+    ) -> Result<Vec<usize>, EncodeError> {
         assert_eq!(body.api(), self.api, "a response to another request");
         let mut out = frame::begin();
         out.put(&self.correlation_id.to_be_bytes());
@@ -54,13 +57,14 @@ impl ReplyTo {
         let failed =
             |reason| EncodeError { what: self.api.row().name, version: self.version, reason };
         body.encode(self.version, &mut out).map_err(failed)?;
-        let bytes = frame::finish(&mut out).map_err(failed)?;
+        frame::finish(&mut out).map_err(failed)?;
+        let positions = out.take_replaced_positions();
         if matches!(self.api, Api::Fetch | Api::ShareFetch) {
             out.into_parts(parts);
         } else {
             parts.push(out.into_vec().into());
         }
-        Ok(bytes)
+        Ok(positions)
     }
 }
 

@@ -17,6 +17,10 @@ const SHARE: u64 = 16;
 const PLENTY_SHARE: u64 = 4;
 /// Records keep at most this many times their size in memory. Otherwise they are copied out of their buffers.
 const HELD_TIMES_MAX: usize = 3;
+/// That copy is left to the encoder of the response, if the buffers have at most this size.
+const BORROWED_BYTES_MAX: usize = 64 << 10;
+/// The buffers count until then, so this needs an allowance of at least this size.
+const BORROWS_FROM_BYTES: usize = 2 << 20;
 
 /// The memory that a read of `bytes` of records may need.
 pub fn memory_for(bytes: usize) -> usize {
@@ -99,18 +103,35 @@ impl Allowance {
         self.0 / 4 * 3
     }
 
-    /// Counts records, which are no larger than what is left. Returns whether they were copied.
-    pub(super) fn spend(&mut self, records: &mut ReadOut) -> bool {
-        let is_copied = records.held_bytes > self.0.min(records.bytes * HELD_TIMES_MAX);
-        if is_copied {
+    /// Counts records, which are no larger than what is left.
+    pub(super) fn spend(&mut self, records: &mut ReadOut) -> Kept {
+        let kept = if records.held_bytes <= self.0.min(records.bytes * HELD_TIMES_MAX) {
+            Kept::InPlace
+        } else if records.held_bytes <= BORROWED_BYTES_MAX && self.0 >= BORROWS_FROM_BYTES {
+            Kept::Borrowed
+        } else {
+            Kept::Copied
+        };
+        if kept == Kept::Copied {
             let copy = copy_of(records);
             records.parts.clear();
             records.parts.push(copy);
             records.held_bytes = records.bytes;
         }
         self.0 = self.0.checked_sub(records.held_bytes).expect("a read keeps to its limit");
-        is_copied
+        kept
     }
+}
+
+/// How a response keeps the records of a read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kept {
+    /// They stay in their buffers until they are sent.
+    InPlace,
+    /// They stay in their much larger buffers until the encoder copies them into the response.
+    Borrowed,
+    /// They were copied out of their buffers.
+    Copied,
 }
 
 /// A large copy takes the shard's own pages, which the cache can use again. The allocator would keep them resident after the response
@@ -159,7 +180,12 @@ mod tests {
 
     #[test]
     fn a_slice_counts_with_its_whole_buffer_or_is_copied() {
-        for (bytes, allowed, counted) in [(400, 2000, 1000), (400, 999, 400), (10, 2000, 10)] {
+        for (bytes, allowed, counted, kept) in [
+            (400, 2000, 1000, Kept::InPlace),
+            (400, 999, 400, Kept::Copied),
+            (10, 2000, 10, Kept::Copied),
+            (10, 2 * MIB, 1000, Kept::Borrowed),
+        ] {
             let buffer = Bytes::from(vec![7; 1000]);
             let mut allowance = Allowance(allowed);
             let parts = vec![buffer.slice(..bytes)];
@@ -172,7 +198,7 @@ mod tests {
                 left_out: 0,
                 has_empty_batch: false,
             };
-            allowance.spend(&mut records);
+            assert_eq!(allowance.spend(&mut records), kept);
             assert_eq!(
                 (allowed - allowance.bytes(), buffer.is_unique()),
                 (counted, counted < 1000)

@@ -1,7 +1,7 @@
 //! Reads one partition for a consumer or a follower, as far as the response has room.
 
 use super::empty_batches::for_consumer;
-use super::memory::{Allowance, DISK_READ_BYTES_MIN};
+use super::memory::{Allowance, DISK_READ_BYTES_MIN, Kept};
 use super::reader::{MayRead, Reader};
 use super::session::{Said, Wanted};
 use super::tiered::{self, NotRead};
@@ -24,6 +24,9 @@ pub struct PartitionRead {
     pub parts: Vec<Bytes>,
     /// The total length of `parts`.
     pub bytes: usize,
+    /// The memory that the response counts besides `bytes`, and that a copy of `parts` would free.
+    /// It is 0 unless that copy is worthwhile.
+    pub borrowed_bytes: usize,
     /// How many offsets the reader passes with `parts`.
     pub offsets: u64,
     /// The offset after `parts`. It has no meaning without records.
@@ -67,6 +70,7 @@ impl PartitionRead {
         Self {
             parts: Vec::new(),
             bytes: 0,
+            borrowed_bytes: 0,
             offsets: 0,
             next: Offset::ZERO,
             has_more: false,
@@ -331,8 +335,12 @@ async fn read_records<K>(
     {
         return Err(NotRead::Refused(ErrorCode::KafkaStorageError.into()));
     }
-    if memory.spend(&mut records) {
+    let kept = memory.spend(&mut records);
+    if kept != Kept::InPlace {
         partition.log.note_copy(records.bytes);
+    }
+    if kept == Kept::Borrowed {
+        read.borrowed_bytes = records.held_bytes - records.bytes;
     }
     if reader.isolation() == Isolation::ReadCommitted && records.bytes > 0 && next >= local_start {
         let aborted = log.aborted(from.max(local_start)..records.next).await;

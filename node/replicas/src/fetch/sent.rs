@@ -81,7 +81,9 @@ mod tests {
 
     #[test]
     fn all_but_the_unflushed_responses_are_acknowledged() {
-        for (unflushed, ends) in [(9, &[][..]), (3, &[]), (2, &[5, 6]), (1, &[5, 6]), (0, &[5, 6, 7])] {
+        for (unflushed, ends) in
+            [(9, &[][..]), (3, &[]), (2, &[5, 6]), (1, &[5, 6]), (0, &[5, 6, 7])]
+        {
             let mut responses = three();
             let taken = std::iter::from_fn(|| responses.take_acknowledged(unflushed));
             assert_eq!(taken.map(|sent| sent.end).collect::<Vec<_>>(), ends, "{unflushed}");

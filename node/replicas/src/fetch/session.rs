@@ -186,7 +186,12 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
         let session = self.open.as_mut().ok_or(SessionError::IdNotFound)?;
         let session_id = session.id;
         let incremental = asked.epoch != 0;
-        Ok(Plan { places: &mut session.places, session_id, incremental, slots: Some(&session.slots) })
+        Ok(Plan {
+            places: &mut session.places,
+            session_id,
+            incremental,
+            slots: Some(&session.slots),
+        })
     }
 
     /// The client has logged in again, and may have other permissions.
@@ -338,7 +343,10 @@ mod tests {
     impl Follower {
         fn new() -> Self {
             let mut follower = Self { sessions: Sessions::new(SessionRoom::new(3)), epoch: 0 };
-            follower.ask(&[want('a', 0), want('b', 0)], &[]).unwrap().acknowledge(0, [].into_iter());
+            follower
+                .ask(&[want('a', 0), want('b', 0)], &[])
+                .unwrap()
+                .acknowledge(0, [].into_iter());
             follower
         }
 
@@ -405,7 +413,7 @@ mod tests {
         let places = &mut follower.sessions.open.as_mut().unwrap().places;
         for high_watermark in [0, 5] {
             assert_eq!(places.late_due_at(|| Instant(3)), Instant::NEVER);
-            for at in 0..places.due().len() {
+            for at in 0..due(places).len() {
                 places.at_mut(at).says(Said { high_watermark, log_start: 0 });
             }
             if high_watermark == 0 {

@@ -163,13 +163,25 @@ impl Session {
     /// A replica was given the records of the response to `asking`, and stays. `end` is the offset
     /// after the whole batches among them, and `now` the replica's position. [`Self::set`] follows,
     /// if that position has changed.
-    pub fn appended(&mut self, id: PartitionId, asking: &Asking, end: Option<Offset>, now: &FetchPosition) {
+    pub fn appended(
+        &mut self,
+        id: PartitionId,
+        asking: &Asking,
+        end: Option<Offset>,
+        now: &FetchPosition,
+    ) {
         let Some(member) = self.replicas.get_mut(&id) else { return };
         let Some(before) = member.position else { return };
         // The leader must compare the logs at each earlier epoch that arrives here.
-        let has_known_epoch = [before.last_fetched_epoch, Some(before.leader_epoch)].contains(&now.last_fetched_epoch);
-        let is_expected = end == Some(now.offset) && now.leader_epoch == before.leader_epoch && has_known_epoch;
-        if is_expected && self.is_acknowledging && member.is_in_step && member.named_in <= asking.number {
+        let has_known_epoch = [before.last_fetched_epoch, Some(before.leader_epoch)]
+            .contains(&now.last_fetched_epoch);
+        let is_expected =
+            end == Some(now.offset) && now.leader_epoch == before.leader_epoch && has_known_epoch;
+        if is_expected
+            && self.is_acknowledging
+            && member.is_in_step
+            && member.named_in <= asking.number
+        {
             let FetchPosition { offset, last_fetched_epoch, .. } = *now;
             let position = FetchPosition { offset, last_fetched_epoch, ..before };
             member.update(&mut self.counts, Some(position), true);
@@ -263,7 +275,8 @@ impl Session {
         };
         let first_unanswered = self.sent - u64::from(unanswered);
         let first_flushing = self.appends.iter().find(is_flushing).map(|it| it.response);
-        let first_unflushed = first_flushing.map_or(first_unanswered, |it| it.min(first_unanswered));
+        let first_unflushed =
+            first_flushing.map_or(first_unanswered, |it| it.min(first_unanswered));
         while let Some(append) = self.appends.pop_front_if(|it| it.response < first_unflushed) {
             if let Some(member) = self.replicas.get_mut(&append.id)
                 && member.named_in <= append.response
@@ -520,7 +533,13 @@ mod tests {
     const PIPELINES: Option<Pipelining> = Some(Pipelining { has_waited: false });
 
     /// Answers with records for these replicas, which append them. None of their records is durable.
-    fn give(session: &mut Session, asking: &Asking, leader: Option<Pipelining>, replicas: Range<i32>, end: i64) {
+    fn give(
+        session: &mut Session,
+        asking: &Asking,
+        leader: Option<Pipelining>,
+        replicas: Range<i32>,
+        end: i64,
+    ) {
         session.answered(asking, 77, leader, Vec::new());
         for index in replicas.clone() {
             session.appended(id(index), asking, Some(Offset(end)), &position(0, end));
@@ -585,8 +604,14 @@ mod tests {
 
     #[test]
     fn a_replica_that_has_not_appended_as_the_leader_expects_is_named() {
-        let earlier_epoch = FetchPosition { last_fetched_epoch: Some(LeaderEpoch(-5)), ..position(5, 5) };
-        for (end, now) in [(Some(5), position(0, 0)), (Some(5), position(3, 3)), (None, position(0, 0)), (Some(5), earlier_epoch)] {
+        let earlier_epoch =
+            FetchPosition { last_fetched_epoch: Some(LeaderEpoch(-5)), ..position(5, 5) };
+        for (end, now) in [
+            (Some(5), position(0, 0)),
+            (Some(5), position(3, 3)),
+            (None, position(0, 0)),
+            (Some(5), earlier_epoch),
+        ] {
             let mut session = opened();
             let asking = session.ask();
             session.answered(&asking, 77, PIPELINES, Vec::new());

@@ -457,7 +457,9 @@ impl<A, W> Replica<A, W> {
             },
             fetch.unanswered,
         );
-        if arrival == Arrival::BeforeResponse && follower.rounds.fetched(leader.round, fetch.unanswered) {
+        if arrival == Arrival::BeforeResponse
+            && follower.rounds.fetched(leader.round, fetch.unanswered)
+        {
             self.waits.ring(On::Confirmation, effects);
         }
         if before.map(|last| last.log_start) != Some(fetch.log_start) {

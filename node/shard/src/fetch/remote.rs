@@ -87,9 +87,7 @@ impl RemoteReads {
             }
             let allowed = memory.allow(need);
             let reader = reader.clone();
-            let work = move |owner: &Rc<Shard>| {
-                read_here(Rc::clone(owner), reader, reads, allowed)
-            };
+            let work = move |owner: &Rc<Shard>| read_here(Rc::clone(owner), reader, reads, allowed);
             let cause = Cause::Shard(owner as u16);
             let began = turn_began();
             coming.push((cause, shard.post(owner, work).await));
@@ -117,8 +115,7 @@ async fn read_here(
     for read in reads {
         if !shard.owners.is_here(read.id) {
             let of_owner;
-            (of_owner, memory) =
-                pass_on(Rc::clone(&shard), reader.clone(), read, memory).await;
+            (of_owner, memory) = pass_on(Rc::clone(&shard), reader.clone(), read, memory).await;
             attempts.extend(of_owner);
             continue;
         }
@@ -154,9 +151,7 @@ fn pass_on(
         shard.owners.settled(std::iter::once(read.id)).await;
         let wait = causes::since(began, Cause::Move);
         let owner = shard.owners.of(read.id);
-        let work = move |owner: &Rc<Shard>| {
-            read_here(Rc::clone(owner), reader, vec![read], memory)
-        };
+        let work = move |owner: &Rc<Shard>| read_here(Rc::clone(owner), reader, vec![read], memory);
         let (mut attempts, memory) = shard.call(owner, work).await;
         for read in attempts.iter_mut().flat_map(|(_, attempt)| &mut attempt.result) {
             read.wait = read.wait.max(wait);

@@ -175,12 +175,7 @@ impl<'a> Round<'a> {
 
     /// Reads a partition of this shard. If the fetch may wait for new records, registers a watch,
     /// which tells it of the partition's next change.
-    async fn read_here(
-        &mut self,
-        index: usize,
-        partition: &Rc<Partition>,
-        reader: &Reader,
-    ) {
+    async fn read_here(&mut self, index: usize, partition: &Rc<Partition>, reader: &Reader) {
         let place = self.places.at(index);
         let needs_watch = self.needs_watch();
         if needs_watch {

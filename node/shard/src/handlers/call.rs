@@ -82,10 +82,10 @@ impl Response {
     /// Encodes and counts the response. If its version cannot express the response, that is our bug. A client may be able to
     /// trigger it, so it closes the connection and does not stop the node.
     pub fn encode(&self, shard: &Shard, reply_to: ReplyTo, began: Instant) -> Reply {
-        self.encode_fetch(shard, reply_to, false, Vec::new(), began)
+        self.encode_fetch(shard, reply_to, false, Vec::new(), began).0
     }
 
-    /// The same, with the records of a Fetch response.
+    /// The same, with the records of a Fetch response. Also returns the position of each partition's records in the frame.
     pub fn encode_fetch(
         &self,
         shard: &Shard,
@@ -93,14 +93,14 @@ impl Response {
         is_from_follower: bool,
         records: Vec<Vec<Bytes>>,
         began: Instant,
-    ) -> Reply {
+    ) -> (Reply, Vec<usize>) {
         let mut parts = Vec::with_capacity(1);
         let encoded = reply_to.encode_fetch(&self.body, records, &mut parts);
         let counted = Counted { key: reply_to.api as i16, is_from_follower };
         shard.metrics.answered(counted, reply_to.version, &self.errors, began);
         match encoded {
-            Ok(_) => Reply::Parts(parts),
-            Err(error) => Reply::HangUp(error.to_string()),
+            Ok(positions) => (Reply::Parts(parts), positions),
+            Err(error) => (Reply::HangUp(error.to_string()), Vec::new()),
         }
     }
 

@@ -6,17 +6,15 @@
 use super::call::{Answering, Call, Fetching};
 use super::fetch_response::{Fetched, without_partitions};
 use crate::connections::client::Client;
-use crate::connections::parked_response::{ORIGIN_BYTES_MIN, ReadOrigin};
-use crate::connections::replies::{Pending, Reply};
+use crate::connections::replies::Pending;
 use crate::fetch::{self, FetchLimits, Reads};
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use crate::stages::{Timed, Timeline};
-use bytes::Bytes;
 use flowstone_base::session_room::PARTITION_BYTES;
 use flowstone_replicas::fetch::empty_batches::{KAFKA_GO_VERSION, replace_if_without_records};
 use flowstone_replicas::fetch::partition_read::ReadResult;
-use flowstone_replicas::fetch::places::{Outcome, Places};
+use flowstone_replicas::fetch::places::Outcome;
 use flowstone_replicas::fetch::reader::{ANY_REPLICA, Reader, isolation};
 use flowstone_replicas::fetch::session::{
     Asked, PartitionKey, Plan, Said, SessionError, Sessions, Wanted,
@@ -60,7 +58,8 @@ pub(super) async fn answer(
         }
     };
     let is_session = plan.session_id != 0;
-    let unanswered = acknowledgement(&request).filter(|_| is_session).map(|it| acknowledge(&mut plan, it));
+    let unanswered =
+        acknowledgement(&request).filter(|_| is_session).map(|it| acknowledge(&mut plan, it));
     let acknowledges = unanswered.is_some();
     let limits = limits(shard, client, &plan, &request, unanswered);
     let isolation = limits.reader.isolation();
@@ -96,8 +95,6 @@ pub(super) async fn answer(
     }
     let pipelining = acknowledges.then_some(Pipelining { has_waited });
     let told = with_news(&mut plan, &reads);
-    let large =
-        if bytes < ORIGIN_BYTES_MIN { Vec::new() } else { large_reads(plan.places, &reads) };
     let response = Fetched {
         session_id: plan.session_id,
         is_follower,
@@ -107,48 +104,9 @@ pub(super) async fn answer(
         reads: &mut reads,
         told: &told,
     };
-    let reply = match response.encode(call) {
-        Reply::Parts(parts) => {
-            let origins = if large.is_empty() { Vec::new() } else { origins(large, &parts) };
-            Reply::Fetched(parts, memory, origins)
-        }
-        reply => reply,
-    };
+    let reply = response.encode(call, memory);
     plan.places.answered(reads.iter().map(|read| outcome(read, acknowledges)), is_session);
     Box::pin(ready(reply))
-}
-
-/// Selects the large reads. If the response must give up its memory (`parking.rs`), their records
-/// are sent from their segment files. Each comes with the address of its longest slice, by which
-/// `origins` finds it in the encoded response. Its `start` is the position of that slice in the
-/// read.
-fn large_reads(
-    places: &Places<PartitionKey>,
-    reads: &[ReadResult],
-) -> Vec<(*const u8, ReadOrigin)> {
-    let large = places.due().zip(reads).filter_map(|(place, read)| {
-        let parts = &read.as_ref().ok().filter(|it| it.bytes >= ORIGIN_BYTES_MIN)?.parts;
-        let id = place.found().ok()?.id;
-        let from = Offset(place.wanted.offset);
-        let longest = (0..parts.len()).max_by_key(|at| parts[*at].len())?;
-        let [start, bytes] = [&parts[..longest], parts].map(|it| it.iter().map(Bytes::len).sum());
-        Some((parts[longest].as_ptr(), ReadOrigin { id, from, start, bytes }))
-    });
-    large.collect()
-}
-
-/// Finds the positions of the results of `large_reads` in the `parts` of the encoded response.
-fn origins(large: Vec<(*const u8, ReadOrigin)>, parts: &[Bytes]) -> Vec<ReadOrigin> {
-    let mut parts = parts.iter();
-    let mut end = 0;
-    let found = large.into_iter().map_while(|(address, origin)| {
-        let longest = parts.find(|part| {
-            end += part.len();
-            part.as_ptr() == address
-        })?;
-        Some(ReadOrigin { start: (end - longest.len()).checked_sub(origin.start)?, ..origin })
-    });
-    found.collect()
 }
 
 /// Applies the request to the connection's session.
@@ -176,7 +134,9 @@ fn plan<'a>(
 /// no response when it sent this one.
 fn acknowledge(plan: &mut Plan<'_, PartitionKey>, acknowledgement: Acknowledgement) -> u8 {
     let Acknowledgement { unanswered, unflushed, ahead } = acknowledgement;
-    let ahead = ahead.into_iter().map(|(id, durable)| (key(&TopicName::default(), id.topic, id.index), durable.0));
+    let ahead = ahead
+        .into_iter()
+        .map(|(id, durable)| (key(&TopicName::default(), id.topic, id.index), durable.0));
     plan.acknowledge(unflushed, ahead);
     unanswered
 }

@@ -4,19 +4,21 @@
 
 use super::call::{Call, Response, without_successes};
 use crate::connections::client::Client;
+use crate::connections::parked_response::{ORIGIN_BYTES_MIN, ReadOrigin};
 use crate::connections::replies::{Pending, Reply};
 use crate::counters::counts::Counted;
 use crate::leader_hints::LeaderHints;
 use crate::quotas::enforce;
 use crate::shard::Shard;
 use bytes::Bytes;
+use flowstone_base::budget::Held;
 use flowstone_partition::Isolation;
 use flowstone_quotas::Kind;
 use flowstone_replicas::fetch::partition_read::{PartitionRead, ReadResult};
 use flowstone_replicas::fetch::places::Places;
 use flowstone_replicas::fetch::session::PartitionKey;
 use flowstone_runtime::wall_clock;
-use flowstone_types::PartitionId;
+use flowstone_types::{Offset, PartitionId};
 use flowstone_wire::fetch::{PlainPartition, PlainResponse};
 use flowstone_wire::messages::fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
@@ -48,16 +50,39 @@ pub struct Fetched<'a> {
 }
 
 impl Fetched<'_> {
-    pub fn encode(self, call: Call<'_>) -> Reply {
+    /// `memory` counts the buffers of the records.
+    pub fn encode(mut self, call: Call<'_>, mut memory: Held) -> Reply {
         let throttle_time_ms = throttle(call, self.is_follower);
         if !self.is_follower {
             self.count_use(call.shard, call.client);
         }
-        if self.told.iter().all(|at| self.reads[*at].as_ref().is_ok_and(is_plain)) {
-            self.encode_plain(call, throttle_time_ms)
-        } else {
-            self.encode_any(call, throttle_time_ms)
-        }
+        let large = self.large_reads();
+        let (reply, positions) =
+            if self.told.iter().all(|at| self.reads[*at].as_ref().is_ok_and(is_plain)) {
+                let encoded = self.encode_plain(call, throttle_time_ms, !large.is_empty());
+                let freed: usize =
+                    self.reads.iter().flatten().map(|read| read.borrowed_bytes).sum();
+                memory.set(memory.bytes() - freed as u64);
+                encoded
+            } else {
+                self.encode_any(call, throttle_time_ms)
+            };
+        let Reply::Parts(parts) = reply else { return reply };
+        let placed = |(nth, origin): (usize, _)| ReadOrigin { start: positions[nth], ..origin };
+        Reply::Fetched(parts, memory, large.into_iter().map(placed).collect())
+    }
+
+    /// The origins of the large reads, each with its index in `told`, and without its position. If the
+    /// response must give up its memory (`parking.rs`), their records are sent from their segments.
+    fn large_reads(&self) -> Vec<(usize, ReadOrigin)> {
+        let large = self.told.iter().enumerate().filter_map(|(nth, at)| {
+            let read = self.reads[*at].as_ref().ok().filter(|it| it.bytes >= ORIGIN_BYTES_MIN)?;
+            let place = self.places.at(*at);
+            let id = place.found().ok()?.id;
+            let bytes = read.parts.iter().map(Bytes::len).sum();
+            Some((nth, ReadOrigin { id, from: Offset(place.wanted.offset), start: 0, bytes }))
+        });
+        large.collect()
     }
 
     /// Notes the consumer as a user of each topic that it could read.
@@ -75,8 +100,15 @@ impl Fetched<'_> {
         }
     }
 
-    fn encode_plain(self, call: Call<'_>, throttle_time_ms: i32) -> Reply {
-        let Self { session_id, is_follower, isolation, pipelining, places, reads, told } = self;
+    /// With `needs_positions`, also returns the position of each partition's records in the frame.
+    fn encode_plain(
+        &mut self,
+        call: Call<'_>,
+        throttle_time_ms: i32,
+        needs_positions: bool,
+    ) -> (Reply, Vec<usize>) {
+        let Self { session_id, is_follower, isolation, pipelining, places, ref mut reads, told } =
+            *self;
         let plain = |at: &usize| {
             let key = &places.at(*at).wanted.key;
             let Ok(read) = &mut reads[*at] else { unreachable!("a plain partition has no error") };
@@ -88,6 +120,7 @@ impl Fetched<'_> {
                 last_stable_offset: read.last_stable_offset.0,
                 log_start_offset: read.log_start.0,
                 records: take(&mut read.parts),
+                is_copied: read.borrowed_bytes > 0,
             }
         };
         let response = PlainResponse {
@@ -98,14 +131,18 @@ impl Fetched<'_> {
             partitions: told.iter().map(plain).collect(),
         };
         let Call { shard, reply_to, began, .. } = call;
-        let encoded = response.encode(reply_to);
+        let mut positions = Vec::new();
+        let encoded =
+            response.encode(reply_to, |at| positions.extend(needs_positions.then_some(at)));
         let counted = Counted { key: reply_to.api as i16, is_from_follower: is_follower };
         shard.metrics.answered(counted, reply_to.version, &[], began);
-        encoded.map_or_else(|error| Reply::HangUp(error.to_string()), Reply::Parts)
+        (encoded.map_or_else(|error| Reply::HangUp(error.to_string()), Reply::Parts), positions)
     }
 
-    fn encode_any(self, call: Call<'_>, throttle_time_ms: i32) -> Reply {
-        let Self { session_id, is_follower, isolation, pipelining, places, reads, told } = self;
+    /// Also returns the position of each partition's records in the frame.
+    fn encode_any(&mut self, call: Call<'_>, throttle_time_ms: i32) -> (Reply, Vec<usize>) {
+        let Self { session_id, is_follower, isolation, pipelining, places, ref mut reads, told } =
+            *self;
         let mut response = FetchResponse::default()
             .with_throttle_time_ms(throttle_time_ms)
             .with_session_id(session_id);
@@ -133,7 +170,7 @@ impl Fetched<'_> {
 /// The reply to a fetch that is refused, throttled or abandoned. It has no partitions.
 pub fn without_partitions(call: Call<'_>, is_follower: bool, response: FetchResponse) -> Pending {
     let response = response.with_throttle_time_ms(throttle(call, is_follower));
-    Box::pin(ready(encode(call, is_follower, response, Vec::new())))
+    Box::pin(ready(encode(call, is_follower, response, Vec::new()).0))
 }
 
 /// All error codes in a response.
@@ -153,7 +190,7 @@ fn encode(
     is_follower: bool,
     response: FetchResponse,
     records: Vec<Vec<Bytes>>,
-) -> Reply {
+) -> (Reply, Vec<usize>) {
     let response = Response::new(response, |response| without_successes(&mut errors(response)));
     response.note_refusal(&client.last_refusal);
     response.encode_fetch(shard, reply_to, is_follower, records, began)

@@ -15,8 +15,10 @@ use crate::{Api, EncodeError, ReplyTo, frame};
 /// Up to this many bytes of records are copied into the frame. That costs less than sending them as
 /// separate slices.
 const COPIED_BYTES_MAX: usize = 4 << 10;
-/// The frame's size without partitions, if it has one topic with an id.
-const HEAD_BYTES: usize = 64;
+/// The most bytes of a frame without topics.
+const HEAD_BYTES: usize = 32;
+/// The most bytes that a topic adds besides its name and its partitions.
+const TOPIC_BYTES: usize = 22;
 /// The most bytes that a partition adds besides its records.
 const PARTITION_BYTES: usize = 42;
 
@@ -51,38 +53,46 @@ pub struct PlainPartition<'a> {
     pub log_start_offset: i64,
     /// Its batches, as slices of the log.
     pub records: Vec<Bytes>,
+    /// Whether the records must be copied, so that the frame does not keep their buffers in memory.
+    pub is_copied: bool,
 }
 
 impl PlainResponse<'_> {
-    /// The parts of the whole frame, with its length prefix.
-    pub fn encode(mut self, reply_to: ReplyTo) -> Result<Vec<Bytes>, EncodeError> {
+    /// The parts of the whole frame, with its length prefix. `placed` is called for each partition in
+    /// turn, with the position of its records in the frame.
+    pub fn encode(
+        mut self,
+        reply_to: ReplyTo,
+        placed: impl FnMut(usize),
+    ) -> Result<Vec<Bytes>, EncodeError> {
         assert_eq!(reply_to.api, Api::Fetch, "a response to another request");
         let ReplyTo { api, version, correlation_id } = reply_to;
         let failed = |reason| EncodeError { what: api.row().name, version, reason };
         let record_bytes: usize = self.partitions.iter().map(PlainPartition::record_bytes).sum();
-        let copied_bytes = (record_bytes <= COPIED_BYTES_MAX).then_some(record_bytes);
-        let own_bytes = HEAD_BYTES + self.partitions.len() * PARTITION_BYTES;
-        let mut out = frame::begin_with(own_bytes + copied_bytes.unwrap_or(0));
-        if copied_bytes.is_none() {
-            let records = self.partitions.iter_mut().map(|it| std::mem::take(&mut it.records));
-            out.replace_byte_fields(records.collect());
+        let topics = self.partitions.chunk_by(PlainPartition::is_beside);
+        let mut frame_bytes =
+            HEAD_BYTES + topics.map(|it| TOPIC_BYTES + it[0].topic.len()).sum::<usize>();
+        for partition in &mut self.partitions {
+            partition.is_copied |= record_bytes <= COPIED_BYTES_MAX;
+            frame_bytes +=
+                PARTITION_BYTES + if partition.is_copied { partition.record_bytes() } else { 0 };
         }
+        let mut out = frame::begin_with(frame_bytes);
         let encoding = Encoding::of::<FetchResponse>(version);
         out.put(&correlation_id.to_be_bytes());
         put_no_tags(encoding, &mut out);
-        self.write(encoding, copied_bytes.is_some(), &mut out).map_err(failed)?;
+        self.write(encoding, placed, &mut out).map_err(failed)?;
         frame::finish(&mut out).map_err(failed)?;
         let mut parts = Vec::with_capacity(out.parts_max());
         out.into_parts(&mut parts);
         Ok(parts)
     }
 
-    /// Writes the body. If `copies` is false, the records are not copied, and `out` must already
-    /// have them from `replace_byte_fields`.
+    /// Writes the body.
     fn write(
-        &self,
+        &mut self,
         encoding: Encoding,
-        copies: bool,
+        mut placed: impl FnMut(usize),
         out: &mut Writer,
     ) -> Result<(), schema::EncodeError> {
         out.put(&self.throttle_time_ms.to_be_bytes());
@@ -90,9 +100,8 @@ impl PlainResponse<'_> {
             out.put(&0i16.to_be_bytes()); // ErrorCode
             out.put(&self.session_id.to_be_bytes());
         }
-        let topics = || self.partitions.chunk_by(PlainPartition::is_beside);
-        put_length(topics().count(), encoding, out);
-        for partitions in topics() {
+        put_length(self.partitions.chunk_by(PlainPartition::is_beside).count(), encoding, out);
+        for partitions in self.partitions.chunk_by_mut(PlainPartition::is_beside) {
             if encoding.version >= 13 {
                 out.put(&partitions[0].topic_id.to_bytes());
             } else {
@@ -101,13 +110,12 @@ impl PlainResponse<'_> {
             put_length(partitions.len(), encoding, out);
             for partition in partitions {
                 partition.write_head(encoding, self.is_read_committed, out);
-                if copies {
-                    put_length(partition.record_bytes(), encoding, out);
-                    for slice in &partition.records {
-                        out.put(slice);
-                    }
+                put_length(partition.record_bytes(), encoding, out);
+                placed(out.written());
+                if partition.is_copied {
+                    partition.records.iter().for_each(|slice| out.put(slice));
                 } else {
-                    Bytes::new().write(encoding, out)?;
+                    partition.records.drain(..).for_each(|slice| out.share(slice));
                 }
                 put_no_tags(encoding, out);
             }
@@ -231,6 +239,7 @@ mod tests {
                     records: (0..below(3))
                         .map(|at| vec![at as u8 + 1; below(bytes_max)].into())
                         .collect(),
+                    is_copied: below(2) == 0,
                 };
                 let plain = PlainResponse {
                     throttle_time_ms: case as i32,
@@ -241,7 +250,14 @@ mod tests {
                 };
                 let reply_to = ReplyTo { api: Api::Fetch, version, correlation_id: 9 };
                 let expected = by_structs(&plain, reply_to);
-                let encoded = plain.encode(reply_to).unwrap().concat();
+                let records: Vec<_> =
+                    plain.partitions.iter().map(|it| it.records.concat()).collect();
+                let mut positions = Vec::new();
+                let encoded = plain.encode(reply_to, |at| positions.push(at)).unwrap().concat();
+                assert_eq!(positions.len(), records.len());
+                for (at, records) in positions.into_iter().zip(records) {
+                    assert!(encoded[at..].starts_with(&records), "version {version}, case {case}");
+                }
                 assert!(encoded == expected, "version {version}, case {case}");
             }
         }
@@ -250,7 +266,10 @@ mod tests {
     #[test]
     fn only_few_records_are_copied() {
         let reply_to = ReplyTo { api: Api::Fetch, version: 17, correlation_id: 9 };
-        for (bytes, is_shared) in [(COPIED_BYTES_MAX, false), (COPIED_BYTES_MAX + 1, true)] {
+        let many = COPIED_BYTES_MAX + 1;
+        for (bytes, is_copied, is_shared) in
+            [(COPIED_BYTES_MAX, false, false), (many, false, true), (many, true, false)]
+        {
             let records = Bytes::from(vec![7; bytes]);
             let partition = PlainPartition {
                 topic: &TopicName::default(),
@@ -260,6 +279,7 @@ mod tests {
                 last_stable_offset: 1,
                 log_start_offset: 0,
                 records: vec![records.clone()],
+                is_copied,
             };
             let response = PlainResponse {
                 throttle_time_ms: 0,
@@ -268,7 +288,7 @@ mod tests {
                 pipelining: None,
                 partitions: vec![partition].into(),
             };
-            let parts = response.encode(reply_to).unwrap();
+            let parts = response.encode(reply_to, |_| {}).unwrap();
             assert_eq!(parts.iter().any(|part| part.as_ptr() == records.as_ptr()), is_shared);
         }
     }

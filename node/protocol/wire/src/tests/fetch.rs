@@ -56,7 +56,10 @@ fn slices_of_the_log_are_sent_as_they_are() {
     let mut joined = Vec::new();
     let empty = response(vec![partition(&Bytes::new()), partition(&Bytes::new())]);
     let records = vec![slices.clone(), Vec::new(), slices];
-    reply.encode_fetch(&empty.into(), records, &mut parts).unwrap();
+    let positions = reply.encode_fetch(&empty.into(), records, &mut parts).unwrap();
+    for at in [0, 2] {
+        assert_eq!(parts.concat()[positions[at]..][..whole.len()], whole);
+    }
     let mut full = response(vec![partition(&whole), partition(&Bytes::new())]);
     full.responses[1].partitions[0].records = Some(whole.clone());
     reply.encode(&full.into(), &mut joined).unwrap();

@@ -76,7 +76,11 @@ impl<K> Places<K> {
     /// When the follower must learn the high watermarks that no records have carried. `at` is that
     /// time, if it is not set yet.
     pub fn late_due_at(&mut self, at: impl FnOnce() -> Instant) -> Instant {
-        if self.late.slots.is_empty() { Instant::NEVER } else { *self.late.due_at.get_or_insert_with(at) }
+        if self.late.slots.is_empty() {
+            Instant::NEVER
+        } else {
+            *self.late.due_at.get_or_insert_with(at)
+        }
     }
 
     /// Makes the partitions of those high watermarks due.
