@@ -73,7 +73,9 @@ mod tests {
     fn three() -> Responses {
         let mut responses = Responses::default();
         for ends in [&[5, 6][..], &[], &[7]] {
-            ends.iter().for_each(|end| responses.add(0, *end));
+            for end in ends {
+                responses.add(0, *end);
+            }
             responses.finish();
         }
         responses

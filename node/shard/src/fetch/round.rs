@@ -236,6 +236,7 @@ impl<'a> Round<'a> {
         }
         for read in self.results[first..].iter_mut().flatten().filter(|read| read.bytes > 0) {
             read.bytes = 0;
+            read.borrowed_bytes = 0;
             read.parts = Vec::new();
             read.aborted = Vec::new();
             read.has_more = true;
