@@ -1,5 +1,6 @@
 //! Replicas of a cluster whose broker has a full disk, an empty one, or a double.
 
+mod acknowledgements;
 mod cluster;
 mod compaction;
 mod consumer_groups;
