@@ -217,7 +217,7 @@ impl From<ApiError> for Refusal {
             ErrorKind::InvalidReplicationFactor => ErrorCode::InvalidReplicationFactor,
             ErrorKind::InvalidReplicaAssignment => ErrorCode::InvalidReplicaAssignment,
             ErrorKind::InvalidConfig => ErrorCode::InvalidConfig,
-            ErrorKind::PolicyViolation => ErrorCode::PolicyViolation,
+            ErrorKind::PolicyViolation | ErrorKind::BrokenTopicRule => ErrorCode::PolicyViolation,
             ErrorKind::UnsupportedSaslMechanism => ErrorCode::UnsupportedSaslMechanism,
             ErrorKind::DelegationTokenAuthDisabled => ErrorCode::DelegationTokenAuthDisabled,
             ErrorKind::DelegationTokenNotFound => ErrorCode::DelegationTokenNotFound,

@@ -16,6 +16,11 @@ impl Software {
         self.name == "flowstone-cli"
     }
 
+    /// Whether it is a Flowstone node.
+    pub fn is_flowstone_node(&self) -> bool {
+        self.name == "flowstone"
+    }
+
     /// Whether it is librdkafka or one of its bindings.
     pub fn is_librdkafka(&self) -> bool {
         let Self { name, version } = self;

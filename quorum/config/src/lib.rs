@@ -34,6 +34,7 @@ mod sasl;
 mod secrets;
 mod tiered;
 mod topic;
+mod topic_rules;
 mod validation;
 mod value;
 
@@ -55,6 +56,7 @@ pub use sasl::{JAAS, SaslMechanism, mechanism_key};
 pub use secrets::hide;
 pub use tiered::{AccessKey, Backend, KeyPairFiles, Tiered, TopicTiering, is_tiering_key};
 pub use topic::REGISTRY_OWNER_KEY;
+pub use topic_rules::{BrokenRule, RuledConfigs, TopicRules};
 pub use validation::Validation;
 pub use value::{
     CleanupPolicy, CompressedCheck, CompressionType, DataEncryption, Durability, IoMode, Kind,

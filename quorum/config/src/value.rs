@@ -8,6 +8,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
+use regex::Regex;
 
 /// The type of a key. The number is that of `DescribeConfigs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -98,6 +99,8 @@ pub enum Range {
     OffsetReset,
     /// A list of client properties, each with `=` and a regular expression (KIP-714).
     ClientMatch,
+    /// A regular expression.
+    Pattern,
     /// Log levels; see [`LogFilter`](crate::LogFilter). What is not valid has no effect.
     LogFilter,
 }
@@ -186,6 +189,7 @@ impl Range {
                         .to_owned()
                 })
             }
+            Self::Pattern => whole_match(text).map(drop),
             Self::ClientMatch => {
                 let List(items) = List::of_text(text);
                 match items.iter().find(|item| !is_client_match(item)) {
@@ -234,9 +238,24 @@ impl fmt::Display for Range {
             Self::ThrottledReplicas => f.write_str("* or partition:broker,..."),
             Self::OffsetReset => f.write_str("earliest, latest, by_duration:PnDTnHnMn.nS"),
             Self::ClientMatch => f.write_str("name=regular expression,..."),
+            Self::Pattern => f.write_str("regular expression"),
             Self::LogFilter => f.write_str("level,module=level,..."),
         }
     }
+}
+
+/// Compiles a value of [`Range::Pattern`]. It matches only whole texts.
+pub(crate) fn whole_match(pattern: &str) -> Result<Regex, String> {
+    if pattern.is_empty() {
+        return Err("String must be non-empty".to_owned());
+    }
+    // Alone too, because `a)|(b` would be valid within the parentheses.
+    let compiled = Regex::new(pattern).and_then(|_| Regex::new(&format!("^(?:{pattern})$")));
+    compiled.map_err(|error| {
+        let text = format!("{error}");
+        let why = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
+        format!("Not a regular expression: {why}")
+    })
 }
 
 /// Whether this is a duration in ISO 8601 that Java's `Duration` accepts, and not negative: `PnDTnHnMn.nS`.

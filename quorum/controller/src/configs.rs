@@ -9,6 +9,7 @@ use crate::mirror::check_mirror;
 use crate::registry::check_owner;
 use crate::state_keys::is_state_key;
 use crate::tiered::check_tiering;
+use crate::topic_rules::check_rules;
 use crate::undelete::check_undelete_time;
 use crate::{Decision, repeated};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -16,8 +17,8 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use flowstone_config::{
-    CleanupPolicy, Config, Kind, Value, client_metrics_key, group_key, is_list, server_key,
-    topic_key,
+    CleanupPolicy, Config, Kind, TopicRules, Value, client_metrics_key, group_key, is_list,
+    server_key, topic_key,
 };
 use flowstone_metadata::records::ConfigRecord;
 use flowstone_metadata::{ConfigResource, Image, MetadataRecord, ResourceKind, features};
@@ -111,12 +112,13 @@ fn alter<C>(
     image: &Image,
     requests: &[(ConfigResource, C)],
     validate_only: bool,
-    rules: (&Config, Sender),
+    (config, sender): (&Config, Sender),
     wish: impl Fn(&ConfigResource, &C) -> Result<BTreeMap<String, Option<String>>, ApiError>,
 ) -> Decision<Answers> {
     let mut records = Vec::new();
     let mut answers = Vec::with_capacity(requests.len());
     let twice = repeated(requests.iter().map(|(resource, _)| resource));
+    let rules = (config, &config.topic_rules(), sender);
     for (resource, changes) in requests {
         let answer = if twice.contains(resource) {
             Err(ApiError::new(ErrorKind::InvalidRequest, "Each resource must appear at most once."))
@@ -193,7 +195,7 @@ fn alter_one(
     image: &Image,
     resource: &ConfigResource,
     wish: BTreeMap<String, Option<String>>,
-    (config, sender): (&Config, Sender),
+    (config, rules, sender): (&Config, &TopicRules, Sender),
     records: &mut Vec<MetadataRecord>,
 ) -> Result<(), ApiError> {
     check_resource(image, resource)?;
@@ -240,6 +242,11 @@ fn alter_one(
             let partitions =
                 image.topics.named(&resource.name).map_or(0, |it| it.partition_count());
             check_owner(image, (&resource.name, partitions), &after)?;
+            if !rules.is_empty() {
+                let [old, new] = [before, Some(&after)].map(|own| config.ruled_configs(own));
+                let broken = rules.broken_by_configs(&resource.name, Some(old), new);
+                check_rules(&resource.name, broken)?;
+            }
         }
         ResourceKind::Broker if sender != Sender::OwnClient => check_sizes(&after)?,
         ResourceKind::Broker => {

@@ -66,6 +66,9 @@ pub enum ErrorKind {
     /// POLICY_VIOLATION (44).
     #[error("The request violates a policy.")]
     PolicyViolation,
+    /// POLICY_VIOLATION (44), for one topic only. The rest of the request takes effect.
+    #[error("The request breaks one of the cluster's rules for topics.")]
+    BrokenTopicRule,
     /// UNSUPPORTED_SASL_MECHANISM (33).
     #[error("The broker does not support the requested SASL mechanism.")]
     UnsupportedSaslMechanism,

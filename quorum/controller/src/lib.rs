@@ -44,6 +44,7 @@ mod sessions;
 mod slow_disks;
 mod state_keys;
 mod tiered;
+mod topic_rules;
 mod topics;
 mod transactions;
 mod undelete;

@@ -6,11 +6,13 @@ use crate::error::{ApiError, ErrorKind};
 use crate::mutations::Allowance;
 use crate::placement::{UsableBroker, place};
 use crate::registry::check_not_owned;
+use crate::topic_rules::{check_rules, own_configs};
 use crate::topics::named_twice;
 use crate::{Decision, Random, repeated};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use flowstone_config::TopicRules;
 use flowstone_metadata::records::RegisterBrokerRecord;
 use flowstone_metadata::{Image, MetadataRecord, Partition, floor};
 use flowstone_types::{NodeId, PartitionId, Uuid, is_internal_topic};
@@ -80,14 +82,23 @@ pub fn create_partitions(
     random: &mut Random<'_>,
 ) -> Decision<Vec<(String, Result<(), ApiError>)>> {
     let placer = Placer::of(image);
-    create_partitions_within(&placer, topics, validate_only, random, &mut Allowance::unbounded())
+    let unbounded = &mut Allowance::unbounded();
+    create_partitions_within(
+        &placer,
+        topics,
+        validate_only,
+        &TopicRules::default(),
+        random,
+        unbounded,
+    )
 }
 
-/// The same with a quota (KIP-599). All valid new partitions count against it.
+/// The same with rules and a quota (KIP-599). All valid new partitions count against the quota.
 pub fn create_partitions_within(
     placer: &Placer<'_>,
     topics: &[NewPartitions],
     validate_only: bool,
+    rules: &TopicRules,
     random: &mut Random<'_>,
     allowance: &mut Allowance<'_>,
 ) -> Decision<Vec<(String, Result<(), ApiError>)>> {
@@ -95,7 +106,7 @@ pub fn create_partitions_within(
     let mut answers = Vec::with_capacity(topics.len());
     let twice = repeated(topics.iter().map(|topic| topic.name.as_str()));
     for topic in topics.iter().filter(|topic| !twice.contains(topic.name.as_str())) {
-        let added = add_partitions(placer, topic, random, allowance, &mut records);
+        let added = add_partitions(placer, topic, rules, random, allowance, &mut records);
         answers.push((topic.name.clone(), added));
     }
     answers.extend(twice.into_iter().map(|name| (name.to_string(), Err(named_twice()))));
@@ -115,6 +126,7 @@ pub fn create_partitions_within(
 fn add_partitions(
     placer: &Placer<'_>,
     wish: &NewPartitions,
+    rules: &TopicRules,
     random: &mut Random<'_>,
     allowance: &mut Allowance<'_>,
     records: &mut Vec<MetadataRecord>,
@@ -139,6 +151,8 @@ fn add_partitions(
         ));
     }
     check_not_owned(image, &wish.name, "get more partitions")?;
+    let configs = own_configs(image, &wish.name);
+    check_rules(&wish.name, rules.broken_by_partitions(&wish.name, wish.count as usize, configs))?;
     let added = (wish.count - before) as usize;
     let first = topic.partition(0).ok_or(ErrorKind::UnknownServer)?;
     let replication_factor = first.replicas.len();

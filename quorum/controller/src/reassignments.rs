@@ -18,9 +18,11 @@ use crate::change::{Change, Mover};
 use crate::error::{ApiError, ErrorKind};
 use crate::moves::Reason;
 use crate::partitions::check_replicas;
+use crate::topic_rules::{check_rules, own_configs};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use flowstone_config::TopicRules;
 use flowstone_metadata::features::ELR_VERSION;
 use flowstone_metadata::records::PartitionChangeRecord;
 use flowstone_metadata::{MetadataRecord, Partition};
@@ -52,12 +54,14 @@ impl Active {
         &self,
         topics: &[(String, Vec<(i32, Target)>)],
         may_change_factor: bool,
+        rules: &TopicRules,
     ) -> Result<Decision<Reassigned>, ApiError> {
         let mut records = Vec::new();
         let mut answers = Vec::with_capacity(topics.len());
         for (name, partitions) in topics {
             let reassign = |(index, target): &(i32, Target)| {
-                let record = self.reassign(name, *index, target.as_deref(), may_change_factor);
+                let record =
+                    self.reassign(name, *index, target.as_deref(), may_change_factor, rules);
                 (*index, record.map(|record| records.extend(record.map(Into::into))))
             };
             answers.push((name.clone(), partitions.iter().map(reassign).collect()));
@@ -101,6 +105,7 @@ impl Active {
         index: i32,
         target: Option<&[NodeId]>,
         may_change_factor: bool,
+        rules: &TopicRules,
     ) -> Result<Option<PartitionChangeRecord>, ApiError> {
         let unknown = |what: String| ApiError::new(ErrorKind::UnknownTopicOrPartition, what);
         let topic = self.image.topics.named(name);
@@ -128,6 +133,12 @@ impl Active {
                         target.len()
                     );
                     return Err(ApiError::new(ErrorKind::InvalidReplicationFactor, message));
+                }
+                // A reassignment that adds replicas may be replaced by one that returns to the old number.
+                let old_factor = before.replicas.len() - before.adding.len();
+                if target.len() < factor.min(old_factor) {
+                    let configs = own_configs(&self.image, name);
+                    check_rules(name, rules.broken_by_replicas(name, target.len(), configs))?;
                 }
                 let sorted = |mut nodes: Vec<NodeId>| {
                     nodes.sort_unstable();

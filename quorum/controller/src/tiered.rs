@@ -112,7 +112,7 @@ pub fn restore_topic(
     }
     let topics = core::slice::from_ref(topic);
     let Decision { mut records, mut response, .. } =
-        create_topics(image, topics, defaults, false, config, random);
+        create_topics(image, topics, defaults, false, &config.without_topic_rules(), random);
     let created = response.pop().expect("each topic has an answer").1?;
     if !TopicTiering::is_set(&created.configs) {
         return refuse("A restored topic needs remote.storage.enable=true.");

@@ -10,12 +10,13 @@ use crate::mirror::check_mirror;
 use crate::mutations::Allowance;
 use crate::partitions::{Placer, check_assignment, place_partitions};
 use crate::registry::{check_not_owned, check_owner};
+use crate::topic_rules::check_rules;
 use crate::{Decision, Random, repeated};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use flowstone_config::Config;
+use flowstone_config::{Config, TopicRules};
 use flowstone_metadata::records::{ConfigRecord, RemoveTopicRecord, TopicRecord};
 use flowstone_metadata::{ConfigResource, Image, MetadataRecord, ResourceKind};
 use flowstone_types::{
@@ -95,9 +96,9 @@ pub fn create_topics_within(
     let mut answers = Vec::with_capacity(topics.len());
     // Topics with duplicate names are not created. Each such name gets one answer.
     let twice = repeated(topics.iter().map(|topic| topic.name.as_str()));
+    let rules = (config, &config.topic_rules());
     for topic in topics.iter().filter(|topic| !twice.contains(topic.name.as_str())) {
-        let created =
-            create_topic(placer, topic, defaults, config, random, allowance, &mut records);
+        let created = create_topic(placer, topic, defaults, rules, random, allowance, &mut records);
         answers.push((topic.name.clone(), created));
     }
     answers.extend(twice.into_iter().map(|name| (name.to_string(), Err(named_twice()))));
@@ -125,7 +126,7 @@ fn create_topic(
     placer: &Placer<'_>,
     topic: &NewTopic,
     defaults: TopicDefaults,
-    config: &Config,
+    (config, rules): (&Config, &TopicRules),
     random: &mut Random<'_>,
     allowance: &mut Allowance<'_>,
     records: &mut Vec<MetadataRecord>,
@@ -147,6 +148,12 @@ fn create_topic(
         assigned(image, topic)?
     };
     check_owner(image, (&topic.name, assignment.len()), &configs)?;
+    if !rules.is_empty() {
+        let ruled = config.ruled_configs(Some(&configs));
+        let replicas = assignment[0].len();
+        let broken = rules.broken_by_topic(&topic.name, assignment.len(), replicas, ruled);
+        check_rules(&topic.name, broken)?;
+    }
     allowance.take(assignment.len())?;
     let id = random.id();
     let created = CreatedTopic {

@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 impl Respond for AlterConfigsRequest {
     /// Answers for every resource, once the changes are applied.
     async fn respond(request: Self, call: Call<'_>) -> AlterConfigsResponse {
-        let alter = config_changes::alter(&request.resources, request.validate_only, call);
+        let tags = &request.unknown_tags;
+        let alter = config_changes::alter(&request.resources, request.validate_only, tags, call);
         let outcomes = Box::pin(alter).await;
         response(&request, outcomes)
     }

@@ -92,8 +92,9 @@ async fn alter(
         let moving = decide_as(broker, prepare).await?;
         await_moves(broker, moving, MOVES_MAX).await?;
     }
+    let rules = broker.view.config().topic_rules();
     let alter = move |active: &mut Active| {
-        Decision::of(active.alter_reassignments(&topics, may_change_factor))
+        Decision::of(active.alter_reassignments(&topics, may_change_factor, &rules))
     };
     let altered = decide_as(broker, alter).await??;
     // The reassignments have begun, whatever happens to this controller now.

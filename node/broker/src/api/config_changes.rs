@@ -2,6 +2,7 @@
 
 use super::config_resource::{self, changed_resource, is_broker, manages_state};
 use super::handler::{Asks, Call, Questions, foresee};
+use super::topic_rules;
 use crate::cluster::controller_calls::decide;
 use crate::network::tls_renewal;
 use flowstone_audit::{Change, packed_at_least};
@@ -12,6 +13,7 @@ use flowstone_config::{
 };
 use flowstone_controller::{ApiError, Decision, Sender};
 use flowstone_metadata::{ConfigResource, Image, ResourceKind};
+use flowstone_schema::UnknownTags;
 use flowstone_security::audit::changes::in_parts;
 use flowstone_shard::shard::Shard;
 use flowstone_types::AclOperation;
@@ -51,17 +53,21 @@ pub trait Resource: 'static {
 /// What a request wants for one resource.
 type Asked<R> = Result<(ConfigResource, <R as Resource>::Changes), Refusal>;
 
-/// Returns the outcome for every resource, once the changes are applied.
+/// Returns the outcome for every resource, once the changes are applied. `tags` are the tagged fields of the request.
 pub async fn alter<R: Resource>(
     resources: &[R],
     validate_only: bool,
+    tags: &UnknownTags,
     call: Call<'_>,
 ) -> Vec<Outcome> {
     let broker = call.broker;
     let sender = call.client.sender();
     let asked = read(resources.iter(), call).await;
     let valid: Vec<_> = asked.iter().flatten().cloned().collect();
-    let config = config_for::<R>(broker, &valid).await;
+    let mut config = config_for::<R>(broker, &valid).await;
+    if topic_rules::is_for_restore(tags, call) {
+        config = config.without_topic_rules();
+    }
     let alter = move |image: &_, _| R::RULE(image, &valid, validate_only, &config, sender);
     outcomes::<R>(asked, decide(broker, alter).await)
 }

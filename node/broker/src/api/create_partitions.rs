@@ -1,9 +1,11 @@
 //! CreatePartitions (key 37): adds partitions to a topic.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use super::topic_rules;
 use crate::cluster::mutation_quota::decide_within;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
+use flowstone_config::TopicRules;
 use flowstone_controller::{NewPartitions, Random, create_partitions_within, repeated};
 use flowstone_runtime::random_u64;
 use flowstone_security::audit::changes::change;
@@ -19,10 +21,8 @@ const QUOTA_IS_STRICT_SINCE: i16 = 3;
 
 impl Respond for CreatePartitionsRequest {
     /// Answers once the new partitions can be written to.
-    async fn respond(
-        mut request: Self,
-        Call { broker, client, permissions, .. }: Call<'_>,
-    ) -> CreatePartitionsResponse {
+    async fn respond(mut request: Self, call: Call<'_>) -> CreatePartitionsResponse {
+        let Call { broker, client, permissions, .. } = call;
         let mut refused = Vec::new();
         // Who asks does not matter for a name that is given twice: no such topic is changed.
         let twice = repeated(request.topics.iter().map(|topic| topic.name.clone()));
@@ -40,11 +40,16 @@ impl Respond for CreatePartitionsRequest {
         });
         let topics: Vec<NewPartitions> = request.topics.iter().map(wanted).collect();
         let validate_only = request.validate_only;
+        let rules = if topic_rules::is_for_restore(&request.unknown_tags, call) {
+            TopicRules::default()
+        } else {
+            broker.view.config().topic_rules()
+        };
         let decided =
             decide_within(broker, client, QUOTA_IS_STRICT_SINCE, move |placer, allowance| {
                 let mut draw = random_u64;
                 let random = &mut Random(&mut draw);
-                create_partitions_within(placer, &topics, validate_only, random, allowance)
+                create_partitions_within(placer, &topics, validate_only, &rules, random, allowance)
             })
             .await;
         let mut results: Vec<_> = match decided {
@@ -66,6 +71,7 @@ impl Handler for CreatePartitionsRequest {
     const CHANGES: Option<Changes<Self>> = Some(changes);
 
     fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        topic_rules::ask_for_restore(&request.unknown_tags, ask);
         for topic in &request.topics {
             ask.topic(AclOperation::Alter, &topic.name);
         }

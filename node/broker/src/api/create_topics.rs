@@ -1,7 +1,7 @@
 //! CreateTopics (key 19): creates topics with configs and replica assignments, or only validates the request.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use super::{config_changes, restore_topic, undelete_topic};
+use super::{config_changes, restore_topic, topic_rules, undelete_topic};
 use crate::cluster::auto_create::topic_defaults;
 use crate::cluster::mutation_quota::decide_within;
 use flowstone_audit::{Change, packed};
@@ -29,10 +29,8 @@ const QUOTA_IS_STRICT_SINCE: i16 = 6;
 
 impl Respond for CreateTopicsRequest {
     /// Answers once the topics can be written to.
-    async fn respond(
-        mut request: Self,
-        Call { broker, client, permissions, .. }: Call<'_>,
-    ) -> CreateTopicsResponse {
+    async fn respond(mut request: Self, call: Call<'_>) -> CreateTopicsResponse {
+        let Call { broker, client, permissions, .. } = call;
         let mut refused = Vec::new();
         if !permissions.allows_cluster(AclOperation::Create) {
             // Who asks does not matter for a name that is given twice: no such topic is created.
@@ -78,7 +76,8 @@ impl Respond for CreateTopicsRequest {
         let config = broker.view.config();
         let defaults = topic_defaults(&broker.node);
         let validate_only = request.validate_only;
-        let rules = (*config).clone();
+        let is_spared = topic_rules::is_for_broker(call);
+        let rules = if is_spared { config.without_topic_rules() } else { (*config).clone() };
         let decided =
             decide_within(broker, client, QUOTA_IS_STRICT_SINCE, move |placer, allowance| {
                 let mut draw = random_u64;

@@ -2,6 +2,7 @@
 
 use super::config_changes::{self, Outcome, Resource, Rule, is_unknown, shown};
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use super::topic_rules;
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
 use flowstone_config::Overrides;
@@ -16,7 +17,8 @@ use std::collections::BTreeSet;
 impl Respond for IncrementalAlterConfigsRequest {
     /// Answers for every resource, once the changes are applied.
     async fn respond(request: Self, call: Call<'_>) -> IncrementalAlterConfigsResponse {
-        let alter = config_changes::alter(&request.resources, request.validate_only, call);
+        let tags = &request.unknown_tags;
+        let alter = config_changes::alter(&request.resources, request.validate_only, tags, call);
         let outcomes = Box::pin(alter).await;
         response(&request, outcomes)
     }
@@ -27,6 +29,7 @@ impl Handler for IncrementalAlterConfigsRequest {
     const CHANGES: Option<Changes<Self>> = Some(changes);
 
     fn questions<'a>(request: &'a Self, ask: &mut Questions<'a>) {
+        topic_rules::ask_for_restore(&request.unknown_tags, ask);
         config_changes::questions(&request.resources, ask);
     }
 

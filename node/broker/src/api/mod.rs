@@ -88,6 +88,7 @@ mod share_words;
 mod streams_group_describe;
 mod streams_group_heartbeat;
 mod sync_group;
+mod topic_rules;
 mod undelete_topic;
 mod unregister_broker;
 mod unregister_controller;

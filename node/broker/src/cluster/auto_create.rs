@@ -21,7 +21,7 @@ use flowstone_wire::{Api, ErrorCode, client, string, topic_name};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
-use tracing::debug;
+use tracing::{debug, warn};
 
 /// The time that the controller has to create a topic that a client asked for.
 const CREATION_MS_MAX: i32 = 30_000;
@@ -220,14 +220,15 @@ async fn create(
     Ok(created)
 }
 
-/// Creates topics, if this node is the active controller. The quota of the client applies that needs them.
+/// Creates topics, if this node is the active controller. The quota and the rules for topics apply only if a client needs them.
 async fn create_here(
     broker: &Rc<Broker>,
     client: Option<Requester>,
     topics: Vec<NewTopic>,
 ) -> Result<Vec<(String, Option<ErrorCode>)>, Refusal> {
     let defaults = topic_defaults(&broker.node);
-    let config = (*broker.view.config()).clone();
+    let config = broker.view.config();
+    let config = if client.is_some() { (*config).clone() } else { config.without_topic_rules() };
     let create = move |active: &mut Active| {
         let mut draw = random_u64;
         let random = &mut Random(&mut draw);
@@ -238,7 +239,11 @@ async fn create_here(
         create_topics_within(&placer, &topics, defaults, false, &config, random, &mut allowance)
     };
     let answers = decide_as(broker, create).await?;
-    let code = |answer: Result<_, _>| answer.err().map(|error| Refusal::from(error).code);
+    let code = |answer: Result<_, _>| {
+        let refusal = Refusal::from(answer.err()?);
+        log_broken_rule(broker, refusal.code, &refusal.text());
+        Some(refusal.code)
+    };
     Ok(answers.into_iter().map(|(name, answer)| (name, code(answer.map(drop)))).collect())
 }
 
@@ -259,9 +264,19 @@ async fn create_elsewhere(
     let response = response.map_err(|error| unreachable(error.to_string()))?;
     let answer = |topic: CreatableTopicResult| {
         let code = ErrorCode::from_number(topic.error_code).filter(|code| *code != ErrorCode::None);
+        if let Some(code) = code {
+            log_broken_rule(broker, code, topic.error_message.as_deref().unwrap_or_default());
+        }
         (topic.name.to_string(), code)
     };
     Ok(response.topics.into_iter().map(answer).collect())
+}
+
+/// As in Kafka, a Metadata response only says that the topic is unknown. So the operator needs the reason in the log.
+fn log_broken_rule(broker: &Broker, code: ErrorCode, why: &str) {
+    if code == ErrorCode::PolicyViolation {
+        broker.peer_log.line(|left_out| warn!(left_out, "cannot auto-create a topic: {why}"));
+    }
 }
 
 /// The values that -1 stands for in a request to create a topic.

@@ -4,7 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use flowstone_plan::Acl;
+use flowstone_schema::extensions::FOR_RESTORE;
 use flowstone_wire::messages::create_acls_request::AclCreation;
 use flowstone_wire::messages::create_partitions_request::CreatePartitionsTopic;
 use flowstone_wire::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -124,14 +126,27 @@ impl<N: Network> Cluster<N> {
         topic: &NewTopic,
         wanted: &Configs,
     ) -> Result<Configs, Error> {
-        let mut topic = NewTopic { configs: Configs::new(), ..topic.clone() };
-        let mut defaults = self.ask_for_topic(&topic, true).await?;
-        topic.configs = unlisted(wanted, &defaults);
-        if !topic.configs.is_empty() && is_accepted(self.validate_topic(&topic).await)? {
-            defaults.append(&mut topic.configs);
+        let mut bare = NewTopic { configs: Configs::new(), ..topic.clone() };
+        let mut defaults = match self.ask_for_topic(&bare, true).await {
+            // The cluster's rules for topics spare a topic whose configs mark it as a copy.
+            Err(error) if error.is(ErrorCode::PolicyViolation) && !topic.configs.is_empty() => {
+                bare.configs.clone_from(&topic.configs);
+                self.ask_for_topic(&bare, true).await?
+            }
+            defaults => defaults?,
+        };
+        defaults.retain(|key, _| !bare.configs.contains_key(key));
+        let with = |mut configs: Configs| {
+            configs.extend(bare.configs.clone());
+            NewTopic { configs, ..bare.clone() }
+        };
+        let unlisted = unlisted(wanted, &defaults);
+        if !unlisted.is_empty() && is_accepted(self.validate_topic(&with(unlisted.clone())).await)?
+        {
+            defaults.extend(unlisted);
         }
         if let Some(configs) = tiering_probe(wanted, &defaults)
-            && !is_accepted(self.validate_topic(&NewTopic { configs, ..topic }).await)?
+            && !is_accepted(self.validate_topic(&with(configs)).await)?
         {
             defaults.remove(TopicTiering::KEY);
         }
@@ -195,9 +210,12 @@ impl<N: Network> Cluster<N> {
             .with_name(topic_name(topic))
             .with_count(count)
             .with_assignments(None);
-        let request = CreatePartitionsRequest::default()
+        let mut request = CreatePartitionsRequest::default()
             .with_topics(vec![more])
             .with_timeout_ms(self.timeout_ms());
+        if self.is_restoring {
+            request = request.with_tag(FOR_RESTORE, Bytes::new());
+        }
         self.call_any(|_| request).await?.results.iter().try_for_each(|it| {
             check(
                 || format!("new partitions of topic {topic}"),
@@ -299,9 +317,12 @@ impl<N: Network> Cluster<N> {
             .with_resource_type(resource_type)
             .with_resource_name(string(name))
             .with_configs(set.chain(delete).collect());
-        let request = IncrementalAlterConfigsRequest::default()
+        let mut request = IncrementalAlterConfigsRequest::default()
             .with_resources(vec![resource])
             .with_validate_only(validate_only);
+        if self.is_restoring {
+            request = request.with_tag(FOR_RESTORE, Bytes::new());
+        }
         self.call_any(|_| request).await?.responses.iter().try_for_each(|it| {
             check(
                 || format!("change of the configs of {} {name}", kind(resource_type)),

@@ -40,6 +40,8 @@ pub struct Cluster<N: Network> {
     pub id: Option<String>,
     /// The controller, or -1.
     pub controller: i32,
+    /// Whether its changes of topics are steps of a restore from tiered storage, to which no rule for topics applies.
+    pub is_restoring: bool,
     topics: BTreeMap<String, Topic>,
     /// When the brokers were last asked for all or some topics.
     learned: BTreeMap<String, Instant>,
@@ -65,6 +67,7 @@ impl<N: Network> Cluster<N> {
             brokers: BTreeMap::new(),
             id: None,
             controller: -1,
+            is_restoring: false,
             topics: BTreeMap::new(),
             learned: BTreeMap::new(),
         })

@@ -14,6 +14,7 @@ mod release_4_4;
 mod server;
 mod tls;
 mod topic_and_group;
+mod topic_rules;
 
 use alloc::format;
 use alloc::string::String;
@@ -97,12 +98,13 @@ pub enum Treatment {
 }
 
 /// The server keys.
-const SERVER: [&[Key]; 8] = [
+const SERVER: [&[Key]; 9] = [
     server::SETTINGS,
     server::TOPIC_DEFAULTS,
     logins::LOGINS,
     tls::TLS,
     access::ACCESS,
+    topic_rules::TOPIC_RULES,
     not_needed::NOT_NEEDED,
     refused::REFUSED,
     release_4_4::SERVER,
@@ -254,7 +256,7 @@ pub(crate) const METRICS: &str =
     "metrics are served as Prometheus text, see flowstone.metrics.listener";
 pub(crate) const REMOTE_METADATA: &str = "the metadata of remote segments is in the store";
 const PREALLOCATE: &str = "flowstone.durability decides how segments are laid out";
-const POLICY: &str = "Java policies cannot be loaded";
+const POLICY: &str = "Java policies cannot be loaded; the keys flowstone.topic.rule.* set rules for topics, see docs/topic-rules.md";
 const PRINCIPALS: &str =
     "Java classes cannot be loaded, and with other principals ACLs would apply to others";
 const CLASSES: &str = "Java classes cannot be loaded";

@@ -19,6 +19,7 @@ mod reassignments;
 mod replicas;
 mod scram;
 mod slow_disks;
+mod topic_rules;
 mod topics;
 mod transactions;
 mod undelete;

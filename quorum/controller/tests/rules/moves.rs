@@ -81,7 +81,11 @@ fn drain(cluster: &mut Cluster, broker: i32) {
 
 fn reassign(cluster: &mut Cluster, target: Option<&[i32]>) {
     let asked = [("t".to_owned(), vec![(0, target.map(nodes))])];
-    let answers = cluster.try_decide(|it| it.alter_reassignments(&asked, true)).unwrap();
+    let answers = cluster
+        .try_decide(|it| {
+            it.alter_reassignments(&asked, true, &flowstone_config::TopicRules::default())
+        })
+        .unwrap();
     assert_eq!(answers[0].1[0].1, Ok(()));
 }
 

@@ -111,7 +111,8 @@ fn topics_and_partitions_are_charged() {
     let more = NewPartitions { name: "a".into(), count: 491, assignments: None };
     let added = with_random(|random| {
         let more = std::slice::from_ref(&more);
-        create_partitions_within(&Placer::of(&image), more, false, random, &mut strict)
+        let rules = &flowstone_config::TopicRules::default();
+        create_partitions_within(&Placer::of(&image), more, false, rules, random, &mut strict)
     });
     assert_eq!(added.response[0].1.as_ref().unwrap_err().kind, ThrottlingQuotaExceeded);
     assert_eq!(added.records, []);

@@ -2,6 +2,7 @@
 
 use crate::common::{Cluster, apply, nodes, topic};
 use crate::replicas::three;
+use flowstone_config::TopicRules;
 use flowstone_controller::ErrorKind::{self, *};
 use flowstone_metadata::records::PartitionChangeRecord;
 use flowstone_types::{LeaderEpoch, NodeId};
@@ -12,8 +13,9 @@ fn reassign(
     may_change_factor: bool,
 ) -> Result<(), ErrorKind> {
     let topics = [("t".to_string(), vec![(0, target.map(nodes))])];
-    let answers =
-        cluster.try_decide(|active| active.alter_reassignments(&topics, may_change_factor));
+    let answers = cluster.try_decide(|active| {
+        active.alter_reassignments(&topics, may_change_factor, &TopicRules::default())
+    });
     answers.unwrap().remove(0).1.remove(0).1.map_err(|error| error.kind)
 }
 

@@ -11,7 +11,7 @@ use super::{
     GAPS, INCOMPLETE, OFFSETS, RestoredAcls, Target, has_members, overrides_at, restored_configs,
     unmarked,
 };
-use crate::{CommandError, Configs, Topic, abridged};
+use crate::{CommandError, Topic, abridged};
 
 /// What is left to do for one topic.
 pub(super) struct Plan<'a> {
@@ -213,7 +213,7 @@ impl<'a, N: Network> Target<'a, N> {
             name: name.to_owned(),
             partitions: topic.partitions.len() as i32,
             replication_factor: stated.unwrap_or(topic.replication_factor),
-            configs: Configs::new(),
+            configs: marking(source),
         };
         // The controller decides: it also gives replicas to brokers that are down, which the metadata does not list.
         let defaults = loop {

@@ -35,9 +35,10 @@ use crate::node_config::OUTSIDE;
 /// How long one answer may take: a sick cluster has many that do not come.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 /// The keys of topics that the rules look at.
-const TOPIC_KEYS: [&str; 10] = [
+const TOPIC_KEYS: [&str; 11] = [
     "cleanup.policy",
     "flowstone.durability",
+    "flowstone.mirror.state",
     "local.retention.bytes",
     "local.retention.ms",
     "min.insync.replicas",

@@ -14,6 +14,7 @@ mod room;
 mod secrets;
 mod security;
 mod target;
+mod topic_rules;
 
 pub use bundle::write as write_bundle;
 pub use collect::{Sources, ask, ask_availability, ask_nodes, ask_quorum, ask_settings, collect};
@@ -134,6 +135,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut host = facts.host.clone();
     if let Ok(cluster) = &facts.cluster {
         findings.extend(diagnose_cluster(cluster));
+        findings.extend(topic_rules::check(cluster));
         if !cluster.disks.is_empty() {
             // The brokers have said how full their disks are.
             host.retain(|finding| finding.check != "free space");

@@ -104,6 +104,7 @@ impl Restore {
     }
 
     async fn restore(&self, store: &mut Store, cluster: &mut Cluster) -> anyhow::Result<Table> {
+        cluster.is_restoring = true;
         // Another broker would begin a restored partition at offset 0.
         if let Some(id) =
             find_broker(cluster, Duration::ZERO, |it| !it.is_some_and(|it| it.can_restore))?

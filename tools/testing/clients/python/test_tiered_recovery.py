@@ -67,6 +67,8 @@ def test_the_retention_of_restored_disks_deletes_nothing(new_broker, store, tmp_
     topic = roll_back(broker, store, tmp_path)
     assert is_refused(broker.start())
     topic.set("retention.ms=86400000")
+    # The rules for topics do not apply to a restore.
+    topic.flowstone("configs set --brokers flowstone.topic.rule.max.retention.ms=86400000")
     restored = topic.flowstone.run(f"tiered restore -c {properties_of(broker)} --yes")
     assert (restored.returncode, "It had retention.ms=86400000" in restored.stderr) == (0, True)
     until(lambda: topic.flowstone("topics describe t")[0]["configs"]["retention.ms"] == "-1", what="unlimited retention")
