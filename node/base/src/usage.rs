@@ -22,6 +22,11 @@ const COUNTERS_MAX: usize = 16_384;
 /// The bytes that are kept of each text.
 const TEXT_BYTES_MAX: usize = 200;
 
+/// As much of a client's text as is kept.
+pub fn shortened(text: &str) -> String {
+    text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
+}
+
 #[derive(Default, Debug)]
 struct Counter {
     bytes: AtomicI64,
@@ -106,7 +111,7 @@ impl Topic {
 impl Table {
     fn counter(&mut self, topic: Uuid, mut user: User, now_ms: i64) -> Arc<Counter> {
         for text in [&mut user.principal, &mut user.client_id, &mut user.software] {
-            *text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
+            *text = shortened(text);
         }
         let topic = self.topics.entry(topic).or_insert_with(|| Topic::new(now_ms));
         if let Some((_, counter)) = topic.users.iter().find(|(known, _)| *known == user) {

@@ -6,11 +6,13 @@
 //! | question | modules |
 //! |---|---|
 //! | Who is the client? | [`tls`], [`login`] and [`delegation`] find its [`identity`] |
+//! | Who is connected? | [`connected`] |
 //! | What may the client do? | [`permissions`] asks the [`acls`] or the [`policy`] |
 //! | What has the client done? | [`audit`] |
 
 pub mod acls;
 pub mod audit;
+pub mod connected;
 pub mod identity;
 pub mod login;
 pub mod permissions;

@@ -2,6 +2,7 @@
 
 use crate::acls::Acls;
 use crate::audit::Audit;
+use crate::connected::Connected;
 use crate::policy::decisions::Decisions;
 use crate::tls::Tls;
 use flowstone_base::peer_log::PeerLog;
@@ -30,6 +31,8 @@ pub struct Security {
     pub denials: Denials,
     /// Takes events for the audit log.
     pub audit: Audit,
+    /// The connections of all shards.
+    pub connected: Arc<Connected>,
 }
 
 /// The denials of one shard.
@@ -52,6 +55,7 @@ impl Security {
             policy: OnceCell::new(),
             denials: Denials::default(),
             audit: Audit::default(),
+            connected: Arc::default(),
         }
     }
 

@@ -20,6 +20,7 @@ use flowstone_replicas::replicas::Replicas;
 use flowstone_replicas::store_room::StoreRoom;
 use flowstone_security::Security;
 use flowstone_security::audit::Audit;
+use flowstone_security::connected::Connected;
 use flowstone_store::Store;
 use std::cell::OnceCell;
 use std::ops::Deref;
@@ -64,9 +65,11 @@ impl Shard {
         room: StoreRoom,
         store: Store,
         audit: Audit,
+        connected: Arc<Connected>,
     ) -> Rc<Self> {
         let mut security = Security::new(&node.config);
         security.audit = audit;
+        security.connected = connected;
         let base = Rc::new(Base::new(index, Arc::clone(node)));
         let shard = Rc::new(Self {
             mail,

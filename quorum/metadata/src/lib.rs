@@ -13,6 +13,7 @@ extern crate alloc;
 
 mod address_range;
 mod apply;
+mod credentials;
 mod delta;
 pub mod features;
 pub mod floor;
@@ -32,6 +33,7 @@ pub mod snapshot_file;
 mod topics;
 
 pub use address_range::AddressRange;
+pub use credentials::{Credential, DeletedCredentials};
 pub use delta::{Delta, changed_acls};
 pub use features::MetadataVersion;
 pub use image::{ConfigResource, Image, QuotaEntity, ResourceKind};

@@ -79,6 +79,9 @@ enum Command {
     Topics(commands::topics::Topics),
     /// Show the producers and consumers of a topic
     Who(commands::who::Who),
+    /// List who is connected, and end the connections of clients
+    #[command(subcommand)]
+    Connections(commands::connections::Connections),
     /// Describe, set and delete the configs of topics, brokers and groups
     #[command(subcommand)]
     Configs(commands::configs::Configs),
@@ -228,6 +231,7 @@ fn main() -> ExitCode {
         Command::Info(info) => info.run(&common),
         Command::Topics(topics) => topics.run(&common),
         Command::Who(who) => who.run(&common),
+        Command::Connections(connections) => connections.run(&common),
         Command::Configs(configs) => configs.run(&common),
         Command::Produce(produce) => produce.run(&common),
         Command::Consume(consume) => consume.run(&common),

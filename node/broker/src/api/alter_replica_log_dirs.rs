@@ -2,6 +2,7 @@
 //!
 //! The answer says that a move has begun. DescribeLogDirs shows how far it is.
 
+use super::end_connections;
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use flowstone_audit::{Change, kept};
 use flowstone_base::refusal::Refusal;
@@ -11,6 +12,7 @@ use flowstone_security::audit::changes::change;
 use flowstone_shard::shard::Shard;
 use flowstone_store::{LogDir, MoveError};
 use flowstone_types::{PartitionId, Uuid, valid_topic_name};
+use flowstone_wire::connections::{Connections, EndConnections};
 use flowstone_wire::messages::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
 };
@@ -24,7 +26,11 @@ type Each<'a, T> = BTreeMap<&'a str, BTreeMap<i32, T>>;
 
 impl Respond for AlterReplicaLogDirsRequest {
     /// Answers for every partition in the request.
-    async fn respond(request: Self, Call { shard, .. }: Call<'_>) -> AlterReplicaLogDirsResponse {
+    async fn respond(request: Self, call: Call<'_>) -> AlterReplicaLogDirsResponse {
+        if let Some(asked) = EndConnections::of(&request) {
+            return end_connections::end(&asked, call).await.as_ended();
+        }
+        let shard = call.shard;
         let asked = asked(&request);
         let topics = asked.iter().map(|(topic, paths)| {
             let items =
@@ -69,6 +75,10 @@ fn refused(
     _: i16,
     refusal: &Refusal,
 ) -> AlterReplicaLogDirsResponse {
+    if EndConnections::of(request).is_some() {
+        return Connections { error_code: refusal.code as i16, ..Connections::default() }
+            .as_ended();
+    }
     response(asked(request), |_| refusal.code)
 }
 
@@ -130,6 +140,9 @@ fn changes(
     request: &AlterReplicaLogDirsRequest,
     response: &AlterReplicaLogDirsResponse,
 ) -> Vec<Change> {
+    if let Some((asked, ended)) = EndConnections::of(request).zip(Connections::ended_in(response)) {
+        return end_connections::changes(&asked, &ended);
+    }
     let mut paths = BTreeMap::new();
     for dir in &request.dirs {
         for topic in &dir.topics {

@@ -31,6 +31,7 @@ impl Respond for ApiVersionsRequest {
             client
                 .software
                 .replace(Some(Box::new(Software { name: kept(name), version: kept(version) })));
+            client.entry.note_names(client);
         }
         // The address of a broker may belong to another node now (KIP-1242). As in Kafka, controllers do not check that.
         if let Some(cluster_id) = &request.cluster_id

@@ -2,6 +2,7 @@
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::cluster::{health, kept_logs};
+use crate::network::connected;
 use crate::tiered_status;
 use flowstone_base::refusal::Refusal;
 use flowstone_runtime::{IoInterface, io_in_use, now};
@@ -18,7 +19,7 @@ use flowstone_wire::tiered::TieredStatus;
 use flowstone_wire::traffic::{TopicTraffic, Traffic};
 use flowstone_wire::undelete::Deleted;
 use flowstone_wire::usage::Usage;
-use flowstone_wire::{ErrorCode, lag, string, topic_name};
+use flowstone_wire::{ErrorCode, connections, lag, string, topic_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 use std::rc::Rc;
@@ -43,6 +44,9 @@ impl Respond for DescribeLogDirsRequest {
         request: Self,
         Call { broker, shard, client, .. }: Call<'_>,
     ) -> DescribeLogDirsResponse {
+        if let Some(filter) = connections::Filter::of(&request) {
+            return connected::list(shard, &filter).await.as_list();
+        }
         let mut response = Usage::answer(&request, |topic| shard.node.status.users.usage(topic));
         let mut broken_dirs = BTreeSet::new();
         if Symptoms::are_asked(&request) {

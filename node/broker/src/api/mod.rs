@@ -50,6 +50,7 @@ mod describe_topic_partitions;
 mod describe_transactions;
 mod describe_user_scram_credentials;
 mod elect_leaders;
+mod end_connections;
 mod end_txn;
 mod fetch;
 mod find_coordinator;

@@ -10,6 +10,7 @@ use super::hand_overs;
 use super::stalls::silent_followers;
 use crate::broker::Broker;
 use crate::daemon::log_filter;
+use crate::network::connected;
 use flowstone_base::node::{CONTROLLER_SHARD, Node};
 use flowstone_base::settings;
 use flowstone_controller::told_directory;
@@ -93,7 +94,7 @@ pub async fn take_over(broker: &Rc<Broker>, published: Published) {
 }
 
 /// Notes a new image, and its configs. No replica follows it.
-pub fn watch(broker: &Broker, published: Published) {
+pub fn watch(broker: &Rc<Broker>, published: Published) {
     let Published { image, delta, offset, .. } = published;
     let before = broker.view.image();
     let is_new =
@@ -102,6 +103,9 @@ pub fn watch(broker: &Broker, published: Published) {
     let has_new_partitions = delta.partitions.iter().any(is_new);
     if topics_changed || delta.acls || has_new_partitions {
         broker.view.topics_changed_at.set(offset);
+    }
+    if delta.scram || delta.delegation_tokens {
+        connected::end_for_deleted_credentials(broker, &before, &image);
     }
     broker.new_logs.follow(has_new_partitions.then_some(before));
     broker.lost_coordinators.follow(&image, now());

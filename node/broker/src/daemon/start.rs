@@ -32,6 +32,7 @@ use flowstone_runtime::{
 };
 use flowstone_security::audit::Way;
 use flowstone_security::audit::writer::Writer;
+use flowstone_security::connected::Connected;
 use flowstone_security::delegation::Delegation;
 use flowstone_security::login::accounts::Accounts;
 use flowstone_security::policy::decisions::Decisions;
@@ -74,6 +75,7 @@ pub struct Boot {
     /// Set by the simulator only.
     routing: OnceLock<RouteLimits>,
     audit: Way,
+    connected: Arc<Connected>,
     coordinator_memory: CoordinatorMemory,
     registry: Arc<registry::state::Shared>,
     names: Names,
@@ -126,6 +128,7 @@ impl Boot {
         let mailboxes = Mutex::new(mailboxes);
         Arc::new(Self {
             audit: Way::new(&config),
+            connected: Arc::default(),
             coordinator_memory: CoordinatorMemory::of_node(&memory),
             registry: registry::state::Shared::new(&config),
             names: Names::default(),
@@ -229,7 +232,8 @@ impl Boot {
         }
         let mail = ShardMail::new(self.mailers.clone());
         let audit = self.audit.of_shard();
-        let shard = Shard::new(index, node, mail, self.room.clone(), store, audit);
+        let connected = Arc::clone(&self.connected);
+        let shard = Shard::new(index, node, mail, self.room.clone(), store, audit, connected);
         shard.security.tls.to_brokers.share_names(&self.names);
         shard.security.tls.to_controllers.share_names(&self.names);
         let registry = Arc::clone(&self.registry);

@@ -275,6 +275,7 @@ async fn admit(
     let to;
     let shards = broker.node.shards_for(plan.for_controllers);
     (client.connection, to) = counts.enter(address, plan.name, plan.for_controllers, shards);
+    broker.security.connected.add(client.connection, &client.entry, now());
     let room = broker.node.session_room.clone();
     let login = logins.map(|logins| Box::new(Login::new(Arc::clone(logins))));
     let moving =

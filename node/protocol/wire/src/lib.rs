@@ -10,6 +10,7 @@
 mod api;
 mod api_versions;
 pub mod client;
+pub mod connections;
 mod convert;
 mod error_code;
 pub mod fetch;

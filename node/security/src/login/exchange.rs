@@ -5,8 +5,8 @@ use super::signing_keys::SigningKeys;
 use flowstone_access::Claims;
 use flowstone_controller::ScramMechanism;
 use flowstone_gssapi::{Accepted, Acceptor};
-use flowstone_metadata::Image;
-use flowstone_metadata::records::DelegationTokenRecord;
+use flowstone_metadata::records::{DelegationTokenRecord, UserScramCredentialRecord};
+use flowstone_metadata::{self as metadata, Image};
 use flowstone_tls::kerberos::NoLocalName;
 use flowstone_tls::oauth::{self, InvalidMessage, InvalidToken, Jwt};
 use flowstone_tls::plain::PlainError;
@@ -26,6 +26,8 @@ pub enum Exchange {
         challenged: Box<Challenged>,
         /// Whether it logs in with a delegation token.
         is_token: bool,
+        /// The user's credential for which the challenge was made.
+        stored: Option<Arc<UserScramCredentialRecord>>,
     },
     /// The client was told that its OAuth token is not valid. It acknowledges that, and is then refused.
     TokenRefused(InvalidToken),
@@ -66,6 +68,8 @@ pub struct Proved {
     pub is_delegated: bool,
     /// The claims of its OAuth token.
     pub claims: Option<Claims>,
+    /// The credential of the metadata that it has used.
+    pub credential: Option<metadata::Credential>,
 }
 
 impl Proved {
@@ -75,6 +79,7 @@ impl Proved {
             ends: None,
             is_delegated: false,
             claims: None,
+            credential: None,
         }
     }
 }
@@ -145,16 +150,18 @@ impl Exchange {
                 Ok(Step::Done(Proved::user(&plain.log_in(message)?), Vec::new()))
             }
             (Self::Start, Method::Scram(scram)) => Ok(challenge(scram, message, users)?),
-            (Self::Challenged { challenged, is_token }, _) => {
+            (Self::Challenged { challenged, is_token, stored }, _) => {
                 let scram::LoggedIn { user, message } = challenged.finish(message)?;
                 if !is_token {
-                    return Ok(Step::Done(Proved::user(&user), message));
+                    let credential = stored.map(metadata::Credential::Scram);
+                    return Ok(Step::Done(Proved { credential, ..Proved::user(&user) }, message));
                 }
                 let token = users.token(&user).ok_or(ScramError::InvalidCredentials)?;
                 let principal = token.owner.as_str().into();
                 let ends = Some(Timestamp(token.expiration_timestamp));
+                let credential = Some(metadata::Credential::Token(Arc::clone(token)));
                 Ok(Step::Done(
-                    Proved { principal, ends, is_delegated: true, claims: None },
+                    Proved { principal, ends, is_delegated: true, claims: None, credential },
                     message,
                 ))
             }
@@ -181,9 +188,11 @@ fn challenge(scram: &Scram, message: &[u8], users: &Users<'_>) -> Result<Step, S
             let known = key.map(|key| key.credential(mechanism, &first.user));
             let (challenged, message) = first.challenge(known, &decoys, &scram::nonce());
             let challenged = Box::new(challenged);
-            Ok(Step::Challenge(Exchange::Challenged { challenged, is_token: true }, message))
+            let next = Exchange::Challenged { challenged, is_token: true, stored: None };
+            Ok(Step::Challenge(next, message))
         })));
     }
+    let stored = users.stored(mechanism, &first.user).cloned();
     let known = users.credential(mechanism, &first.user);
     let nodes = scram.nodes.as_ref().filter(|nodes| first.user == *nodes.user());
     let nodes = nodes.map(|nodes| nodes.credential(known.as_ref()));
@@ -193,7 +202,7 @@ fn challenge(scram: &Scram, message: &[u8], users: &Users<'_>) -> Result<Step, S
         challenged = challenged.or(nodes);
     }
     let challenged = Box::new(challenged);
-    Ok(Step::Challenge(Exchange::Challenged { challenged, is_token: false }, message))
+    Ok(Step::Challenge(Exchange::Challenged { challenged, is_token: false, stored }, message))
 }
 
 /// Answers the first message of OAUTHBEARER.
@@ -245,13 +254,21 @@ fn accept(kerberos: &Arc<Kerberos>, acceptor: Option<Acceptor>, message: &[u8]) 
 
 impl Users<'_> {
     /// The delegation token with this id, unless it has ended.
-    fn token(&self, id: &str) -> Option<&DelegationTokenRecord> {
+    fn token(&self, id: &str) -> Option<&Arc<DelegationTokenRecord>> {
         let token = self.image.delegation_tokens.get(id)?;
         (token.expiration_timestamp > self.now.0).then_some(token)
     }
 
+    fn stored(
+        &self,
+        mechanism: scram::Mechanism,
+        user: &str,
+    ) -> Option<&Arc<UserScramCredentialRecord>> {
+        self.image.scram.get(&(number(mechanism), user.to_owned()))
+    }
+
     fn credential(&self, mechanism: scram::Mechanism, user: &str) -> Option<Credential> {
-        self.image.scram.get(&(number(mechanism), user.to_owned())).map(|known| Credential {
+        self.stored(mechanism, user).map(|known| Credential {
             salt: known.salt.to_vec(),
             stored_key: known.stored_key.to_vec(),
             server_key: known.server_key.to_vec(),

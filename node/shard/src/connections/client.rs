@@ -8,11 +8,11 @@ use flowstone_base::session_room::SessionRoom;
 use flowstone_base::usage::{Users, Uses};
 use flowstone_controller::Sender;
 use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
+use flowstone_security::connected::Entry;
 use flowstone_security::identity::Identity;
 use flowstone_security::login::state::Login;
 use flowstone_tls::printable;
 use flowstone_types::{Instant, Timestamp, Uuid};
-use flowstone_wire::usage::User;
 use flowstone_wire::{Api, RequestHeader, string};
 use std::cell::{Cell, OnceCell};
 use std::fmt::Display;
@@ -37,6 +37,8 @@ const MOVE_BYTES_MAX: usize = 128 << 10;
 pub struct Client {
     /// Who it is.
     pub identity: Identity,
+    /// What other shards can see of it.
+    pub entry: Arc<Entry>,
     /// Whether a request has found that this node is not the active controller any more.
     pub met_no_controller: Cell<bool>,
     /// Whether the connection has sent a JoinGroup.
@@ -126,8 +128,10 @@ impl Client {
 
     /// A client that has sent no request yet.
     pub fn new(address: SocketAddr, listener: &'static str, on_controller_listener: bool) -> Self {
+        let identity = Identity::new(address, listener, on_controller_listener);
         Self {
-            identity: Identity::new(address, listener, on_controller_listener),
+            entry: Arc::new(Entry::new(&identity)),
+            identity,
             met_no_controller: Cell::new(false),
             has_joined_group: Cell::new(false),
             last_refusal: LastRefusal::default(),
@@ -153,10 +157,12 @@ impl Client {
     /// Notes the header of a request.
     pub fn asks(&mut self, header: &RequestHeader) {
         // A copy: `header.client_id` is a slice of the frame and would keep all of it in memory.
-        if self.id != header.client_id {
+        let is_first = self.previous_key < 0;
+        if is_first || self.id != header.client_id {
             self.id = header.client_id.as_deref().map(string);
             self.limits.outdate();
             self.uses = Uses::default();
+            self.entry.note_names(&self.identity);
         }
         self.version = header.version;
         self.previous_key = self.asked.replace((header.api as i16, header.correlation_id)).0;
@@ -192,19 +198,9 @@ impl Client {
         bytes: usize,
         now: Timestamp,
     ) {
-        self.uses.count(users, (topic, is_producer), bytes, now, || {
-            let software = self.software.borrow();
-            User {
-                is_producer,
-                principal: self.principal.to_string(),
-                client_id: self.id.as_deref().unwrap_or_default().to_owned(),
-                software: software
-                    .as_ref()
-                    .map_or_default(|it| format!("{} {}", it.name, it.version)),
-                host: self.address.ip().to_string(),
-                ..User::default()
-            }
-        });
+        self.entry.count(is_producer, bytes);
+        self.uses
+            .count(users, (topic, is_producer), bytes, now, || self.entry.as_user(is_producer));
     }
 
     /// Whether it calls itself the admin client of a broker.

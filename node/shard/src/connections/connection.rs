@@ -65,7 +65,7 @@ async fn serve(shard: Rc<Shard>, arrived: Moving) {
     }
     let socket = socket.attach();
     let memory = &shard.connections.memory;
-    let handle = Rc::new(Handle::new(socket.clone(), state.client.listener, memory));
+    let handle = Rc::new(Handle::new(socket.clone(), &state.client, memory));
     let entry = shard.connections.enter(Rc::clone(&handle));
     let limit = shard.node.config.settings.socket_request_bytes_max as usize;
     let mut frames = Frames::new(staged, limit, &memory.receives, Rc::clone(&handle.arrival));
@@ -111,6 +111,7 @@ async fn serve(shard: Rc<Shard>, arrived: Moving) {
             shard.mail.send(to, Box::new(move |shard| moving.arrive(shard))).await;
         }
         Err(end) => {
+            shard.security.connected.remove(state.client.connection);
             socket.close().await;
             let is_lost = !is_closed_here && end.is_of_peer();
             shard.services().disconnected(&mut state, &end, is_lost).await;

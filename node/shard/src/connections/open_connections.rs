@@ -1,6 +1,7 @@
 //! The open connections of a shard. Decides which are idle, abandoned or unresponsive, and which must give up their memory.
 
 use super::backlogs::Backlog;
+use super::client::Client;
 use super::client_memory::ClientMemory;
 use super::connection_counts::ConnectionCounts;
 use super::lost_coordinators::MayHang;
@@ -12,11 +13,13 @@ use crate::stages::Timed;
 use flowstone_base::node::Node;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{Sent, now, turn_began};
+use flowstone_security::connected::Entry;
 use flowstone_transport::Stream;
 use flowstone_types::Instant;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A request that takes longer than this counts as waiting.
@@ -32,6 +35,8 @@ pub struct Handle {
     pub socket: Stream,
     /// The listener that accepted it.
     pub listener: &'static str,
+    /// What other shards can see of it.
+    pub entry: Arc<Entry>,
     /// When its last request was answered.
     pub last_used: Cell<Instant>,
     /// Whether a request is being handled.
@@ -56,10 +61,11 @@ pub struct Handle {
 
 impl Handle {
     /// A new connection, on the shard with this memory.
-    pub fn new(socket: Stream, listener: &'static str, memory: &ClientMemory) -> Self {
+    pub fn new(socket: Stream, client: &Client, memory: &ClientMemory) -> Self {
         Self {
             socket,
-            listener,
+            listener: client.listener,
+            entry: Arc::clone(&client.entry),
             last_used: Cell::new(now()),
             working: Cell::new(false),
             awaits_others: Cell::new(false),

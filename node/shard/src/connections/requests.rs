@@ -85,9 +85,14 @@ impl<'a> Requests<'a> {
                 .services()
                 .log_in(&self.handle.socket, self.frames, self.state, None)
                 .await?;
+            self.note_login()?;
             // The SASL login has already answered the client's ApiVersions request.
             self.handle.may_hang.update(|it| it.after(Api::ApiVersions, &self.state.client));
+        } else if self.state.login.is_none() {
+            self.note_login()?;
         }
+        // It may have been ended while it moved to this shard.
+        self.check_not_ended()?;
         loop {
             let admitted = self.admit().await?;
             // Requests of other nodes are also served during a shutdown, because the quorum is
@@ -122,6 +127,7 @@ impl<'a> Requests<'a> {
             Next::Whole(bytes) => Frame { bytes, memory: None },
             Next::Begun => self.receive_large().await?,
         };
+        self.check_not_ended()?;
         handle.working.set(true);
         handle.backlog.received(&handle.socket, frame.len());
         let api = api_of(&frame);
@@ -264,11 +270,26 @@ impl<'a> Requests<'a> {
     async fn log_in_again(&mut self, handshake: Bytes) -> Result<(), End> {
         let socket = &self.handle.socket;
         self.shard.services().log_in(socket, self.frames, self.state, Some(handshake)).await?;
+        self.note_login()?;
         // The new credentials may allow other topics, so the fetch sessions must check their
         // permissions again.
         self.state.sessions.outdate();
         self.handle.rests();
         Ok(())
+    }
+
+    /// Lets other shards see who the client is. Fails if its credential was changed or deleted during the login: the search for
+    /// that credential's connections is over, and has missed this one.
+    fn note_login(&self) -> Result<(), End> {
+        let ConnectionState { client, login, .. } = &*self.state;
+        let credential = login.as_ref().and_then(|it| it.who()?.credential.clone());
+        let is_outdated = credential.as_ref().is_some_and(|it| !it.is_in(&self.shard.view.image()));
+        client.entry.note_login(client, credential);
+        if is_outdated { Err(End::Closed) } else { Ok(()) }
+    }
+
+    fn check_not_ended(&self) -> Result<(), End> {
+        if self.state.client.entry.is_ended() { Err(End::Closed) } else { Ok(()) }
     }
 
     /// Counts an overlapping request, and returns whether other tasks should run first. Fails if

@@ -7,6 +7,7 @@ pub mod bench;
 pub mod cluster;
 pub mod completions;
 pub mod configs;
+pub mod connections;
 pub mod container;
 pub mod disk;
 pub mod doctor;

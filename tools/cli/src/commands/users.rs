@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use flowstone_config::properties;
+use flowstone_tls::credentials::Credentials;
 use flowstone_tls::scram::{Mechanism, nonce};
 use flowstone_wire::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
@@ -20,7 +21,8 @@ use flowstone_wire::{ErrorCode, string};
 use serde_json::json;
 
 use super::add_scram::{ITERATIONS, ITERATIONS_MAX, MECHANISMS};
-use super::change::{Confirm, report};
+use super::change::{Confirm, report, timeout_ms};
+use super::connections::Selection;
 use crate::Common;
 use crate::client::Cluster;
 use crate::failure::{Failure, check};
@@ -30,15 +32,16 @@ const SET_EXAMPLES: &str = "\
 Examples:
   flowstone users set billing --password-file billing.secret
   printf %s \"$PASSWORD\" | flowstone users set billing --mechanism SCRAM-SHA-256
+  flowstone users set billing --password-file new.secret --disconnect
 
 The password is read from standard input unless --password-file is given. A byte order mark and a line end are ignored.
-Open connections stay authenticated. `flowstone acls add` gives the user permissions.";
+Without --disconnect, open connections stay authenticated. `flowstone acls add` gives the user permissions.";
 const DELETE_EXAMPLES: &str = "\
 Examples:
   flowstone users delete billing
   flowstone users delete billing --mechanism SCRAM-SHA-256 --yes
 
-The user's ACLs and quotas stay. Open connections stay authenticated.";
+The user's ACLs and quotas stay. Flowstone brokers end the connections of the clients that have used these credentials.";
 
 /// `flowstone users`.
 #[derive(Subcommand, Debug)]
@@ -75,6 +78,9 @@ pub struct Set {
     /// How often the password is hashed, from 4096 to 16384. Default: as before, or 4096
     #[arg(long, value_parser = clap::value_parser!(u32).range(i64::from(ITERATIONS)..=i64::from(ITERATIONS_MAX)))]
     iterations: Option<u32>,
+    /// Also end the user's connections, after the old password has leaked
+    #[arg(long)]
+    disconnect: bool,
     /// Show what would change, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -105,6 +111,9 @@ impl Set {
         flowstone_tls::check_secret(password.as_bytes())?;
         let mut cluster = common.connect()?;
         let existing = describe(&mut cluster, Some(&self.user))?;
+        let connections = self.disconnect.then(|| Selection::of_user(&self.user));
+        // This also connects to each broker while the command's own password is still valid.
+        let open = connections.as_ref().map(|it| it.list(&mut cluster, false)).transpose()?;
         // The old password must not stay valid with another mechanism.
         let numbers = match self.mechanism {
             Some(number) => vec![number],
@@ -133,7 +142,17 @@ impl Set {
             }
             set.push(Credential { user: self.user.clone(), mechanism: number, iterations });
         }
-        report(common, self.dry_run, &table(&set), ("Credentials", "set"))
+        report(common, self.dry_run, &table(&set), ("Credentials", "set"))?;
+        let Some((connections, open)) = connections.zip(open) else { return Ok(()) };
+        if self.dry_run {
+            eprintln!("Connections that would be ended: {}", open.count());
+            return open.outcome();
+        }
+        // The other half of the time is left for the broker to close the connections.
+        let metadata_wait_ms = (timeout_ms(&cluster) / 2).max(1);
+        let ended = connections.end(&mut cluster, metadata_wait_ms)?;
+        eprintln!("Connections ended: {}", ended.count());
+        ended.outcome().context("the password is set, but not all connections were ended")
     }
 }
 
@@ -147,6 +166,9 @@ fn delete(common: &Common, user: &str, only: Option<i8>, confirm: Confirm) -> an
     }
     let rows = table(&found);
     if confirm.ask(&rows, "Clients cannot authenticate with these credentials any more.")? {
+        // The deletion of the command's own credential ends its connection, so that one comes last.
+        let own = common.security()?.account().map(Credentials::mechanism);
+        found.sort_by_key(|it| numbered(it.mechanism).map(Mechanism::name) == own);
         for credential in &found {
             let deletion = ScramCredentialDeletion::default()
                 .with_name(string(user))
