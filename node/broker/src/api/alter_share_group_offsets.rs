@@ -2,22 +2,24 @@
 
 use super::group_words::text;
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use crate::broker::Broker;
 use crate::share::state_messages::error_of;
 use crate::share::{groups, state_calls};
 use flowstone_audit::Change;
 use flowstone_base::refusal::Refusal;
-use flowstone_coordinators::{ShareAnswer, ShareOperation};
-use flowstone_security::audit::changes::change;
-use flowstone_share::NO_OFFSET;
-use flowstone_types::{AclOperation, AclResource, Uuid};
+use flowstone_coordinators::{ShareAnswer, ShareOperation, Text};
+use flowstone_security::audit::changes::{change, moved_offset, offset_changes};
+use flowstone_share::{NO_OFFSET, Operation};
+use flowstone_types::{AclOperation, AclResource, PartitionId, Uuid};
 use flowstone_wire::messages::alter_share_group_offsets_response::{
     AlterShareGroupOffsetsResponsePartition as PartitionResult,
     AlterShareGroupOffsetsResponseTopic as TopicResult,
 };
 use flowstone_wire::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
-use flowstone_wire::{ErrorCode, string};
+use flowstone_wire::{Api, ErrorCode, string};
 use std::collections::BTreeMap;
 use std::iter::once;
+use std::rc::Rc;
 
 impl Respond for AlterShareGroupOffsetsRequest {
     /// Answers for every partition, in the order of the request.
@@ -75,13 +77,23 @@ async fn alter(
         }
     }
     let group = text(&request.group_id);
-    let reset = ShareOperation::BeginReset(offsets.into_iter().collect());
+    let old = old_offsets(broker, &group, &offsets).await;
+    let reset = ShareOperation::BeginReset(offsets.clone().into_iter().collect());
     let ShareAnswer::Initialize(initialize) =
         groups::ask_as(broker, client.as_owner(), &group, reset).await?
     else {
         unreachable!("a reset's answer")
     };
     let outcomes = groups::initialize(broker, &group, initialize).await?;
+    if let Some(old) = old {
+        let stored = offsets.iter().filter(|(id, _)| outcomes[id].is_ok());
+        let moves = stored.filter_map(|(id, new)| {
+            let topic = broker.view.topic_name(id.topic)?;
+            Some(moved_offset(&topic, id.index, old.get(id).copied(), *new))
+        });
+        let changes = offset_changes(&group, moves.collect());
+        broker.security.audit.changed(client, Api::AlterShareGroupOffsets, changes).await;
+    }
 
     let mut found = found.into_iter();
     let mut topics = Vec::new();
@@ -104,6 +116,21 @@ async fn alter(
     Ok(topics)
 }
 
+/// The start offsets that the share coordinators tell, for the audit log. `None` if that is off.
+async fn old_offsets(
+    broker: &Rc<Broker>,
+    group: &Text,
+    new: &BTreeMap<PartitionId, i64>,
+) -> Option<BTreeMap<PartitionId, i64>> {
+    if !broker.security.audit.keeps_changes() {
+        return None;
+    }
+    let operations = new.keys().map(|id| (*id, Operation::Summary));
+    let states = state_calls::ask_all(broker, group, operations).await.into_iter();
+    Some(states.filter_map(|(id, state)| Some((id, state.ok()?.start_offset))).collect())
+}
+
+/// The changes that have failed. [`alter`] logs the others, with their old offsets.
 fn changes(
     request: &AlterShareGroupOffsetsRequest,
     response: &AlterShareGroupOffsetsResponse,
@@ -111,7 +138,7 @@ fn changes(
     if response.error_code != 0 {
         return vec![change("GROUP", &request.group_id, None, response.error_code)];
     }
-    let topics = request.topics.iter().zip(&response.responses).map(|(topic, result)| {
+    let topics = request.topics.iter().zip(&response.responses).filter_map(|(topic, result)| {
         let offsets =
             topic.partitions.iter().map(|it| format!("{}:{}", it.partition_index, it.start_offset));
         let details = format!(
@@ -119,8 +146,8 @@ fn changes(
             &*topic.topic_name.0,
             offsets.collect::<Vec<_>>().join(", ")
         );
-        let code = result.partitions.iter().map(|it| it.error_code).find(|code| *code != 0);
-        change("GROUP", &request.group_id, Some(&details), code.unwrap_or(0))
+        let code = result.partitions.iter().map(|it| it.error_code).find(|code| *code != 0)?;
+        Some(change("GROUP", &request.group_id, Some(&details), code))
     });
     topics.collect()
 }

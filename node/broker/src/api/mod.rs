@@ -76,6 +76,7 @@ mod offset_commit;
 mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
+mod offset_resets;
 mod produce;
 mod raft_voters;
 mod restore_topic;

@@ -4,6 +4,7 @@
 
 use super::group_words::{code, committed_topic, existing_offsets, optional, text};
 use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Serve, response_to};
+use super::offset_resets;
 use crate::coordinator::group_calls::begin_commit;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{Answer, CommitTopic, OffsetCommit, TopicResult};
@@ -33,14 +34,17 @@ impl Serve for OffsetCommitRequest {
         if commit.topics.is_empty() {
             return call.reply(response_to::<Self>(response));
         }
+        if offset_resets::is_audited(&commit, call) {
+            fill(&mut response, results_of(Box::pin(offset_resets::commit(commit, call)).await));
+            return call.reply(response_to::<Self>(response));
+        }
         let is_small = client.limits.request_bytes <= OVERLAPPED_BYTES_MAX;
         let is_asynchronous = is_small && client.commit_pace.may_wait();
         let answer = begin_commit(broker, client.as_owner(), commit, is_asynchronous).await;
         response.throttle_time_ms = enforce::charge(shard, client, &[Kind::Request], || 0);
         let shard = Rc::clone(shard);
         let reply: Pending = Box::pin(async move {
-            let Answer::Commit(results) = answer.await else { unreachable!("a commit's answer") };
-            fill(&mut response, results);
+            fill(&mut response, results_of(answer.await));
             response_to::<Self>(response).encode(&shard, reply_to, began)
         });
         if is_small { reply } else { Box::pin(ready(reply.await)) }
@@ -135,6 +139,11 @@ fn unanswered(
             .with_partitions(partitions.collect())
     });
     OffsetCommitResponse::default().with_topics(topics.collect())
+}
+
+fn results_of(answer: Answer) -> Vec<TopicResult> {
+    let Answer::Commit(results) = answer else { unreachable!("a commit's answer") };
+    results
 }
 
 /// Gives those partitions the coordinator's results.

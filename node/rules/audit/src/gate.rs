@@ -24,6 +24,12 @@ const LINE_BYTES: usize = 150;
 const CLIENTS_MAX: usize = 5000;
 /// Events whose repeats are recognized. Only successful logins can reach this, because they have no budget.
 const SEEN_MAX: usize = 50_000;
+/// The resets of offsets that a client may cause at once: about those of 2,500 groups.
+const OFFSETS_BURST_BYTES: usize = 1 << 20;
+/// Consumers that assign their own partitions use this API too. So its changes have a budget, although they were made.
+const COMMIT_API: &str = "OffsetCommit";
+/// The kind of that budget. It is no part of the total, so that these changes and failures cannot suppress each other.
+const OFFSETS: &str = "offsets";
 const ANONYMOUS: &str = "User:ANONYMOUS";
 
 /// The events of the current minute.
@@ -77,6 +83,7 @@ impl Gate {
     pub fn admits(&mut self, event: &Event) -> bool {
         let (kind, merges) = match event {
             Event::Access(..) => return true,
+            Event::Change(_, COMMIT_API, ..) => (Some(OFFSETS), false),
             Event::Change(.., change) if change.may_be_made() => return true,
             Event::Change(.., change) if change.error.ends_with("AUTHORIZATION_FAILED") => {
                 (Some("denied"), false)
@@ -141,12 +148,16 @@ impl Gate {
         }
         let new = Budget { who, used_bytes: 0, suppressed: 0 };
         let budget = self.budgets.entry((kind, client)).or_insert(new);
-        let limit = if kind == "change" { FAILED_CHANGES_BURST_BYTES } else { CLIENT_BYTES_MAX };
+        let (limit, of_total) = match kind {
+            OFFSETS => (OFFSETS_BURST_BYTES, 0),
+            "change" => (FAILED_CHANGES_BURST_BYTES, bytes),
+            _ => (CLIENT_BYTES_MAX, bytes),
+        };
         let has_room =
-            budget.used_bytes + bytes <= limit && self.total_bytes + bytes <= TOTAL_BYTES_MAX;
+            budget.used_bytes + bytes <= limit && self.total_bytes + of_total <= TOTAL_BYTES_MAX;
         if has_room {
             budget.used_bytes += bytes;
-            self.total_bytes += bytes;
+            self.total_bytes += of_total;
         } else {
             budget.suppressed += 1;
         }
@@ -205,6 +216,21 @@ mod tests {
         assert_eq!((0..2000).filter(|_| gate.admits(&event)).count(), (1 << 20) / line_bytes);
         gate.summaries(Timestamp(60_000), false);
         assert!((0..2000).filter(|_| gate.admits(&event)).count() <= (64 << 10) / line_bytes + 1);
+    }
+
+    #[test]
+    fn resets_of_offsets_have_a_budget_of_their_own() {
+        let mut gate = Gate::default();
+        let reset =
+            |user| Event::Change(who(user), "OffsetCommit", String::new(), Change::default());
+        let line_bytes = reset("app").fields().len() + LINE_BYTES;
+        assert_eq!(
+            (0..9000).filter(|_| gate.admits(&reset("app"))).count(),
+            (1 << 20) / line_bytes
+        );
+        assert_eq!(gate.total_bytes, 0);
+        assert!(gate.admits(&reset("operator")));
+        assert_eq!(gate.summaries(Timestamp(60_000), false).len(), 1, "the rest is counted");
     }
 
     #[test]

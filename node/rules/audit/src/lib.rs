@@ -8,6 +8,7 @@
 //! Pure: no clock, no files.
 
 mod check;
+mod commit_runs;
 mod copies;
 mod event;
 mod fields;
@@ -19,6 +20,7 @@ mod repeats;
 mod time;
 
 pub use check::{Check, Found, Wanted, Wrong};
+pub use commit_runs::CommitRuns;
 pub use copies::{ToCopy, identify};
 pub use event::{Action, Change, Event, Who};
 pub use fields::{constant, kept, packed, packed_at_least};

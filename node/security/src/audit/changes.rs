@@ -1,6 +1,6 @@
 //! Changes of the cluster, for the audit log. The file of each API says which changes a request makes.
 
-use flowstone_audit::{Change, kept};
+use flowstone_audit::{Change, kept, packed_at_least};
 use flowstone_wire::ErrorCode;
 
 /// A change with Kafka's error code.
@@ -12,6 +12,21 @@ pub fn change(resource: &'static str, name: &str, details: Option<&String>, code
     };
     let details = details.map_or_default(|details| kept(details));
     Change { resource, name: kept(name), details, error }
+}
+
+/// An offset that has changed, such as `orders-3: 120 to 0`. `old` is negative if there was none, and `None` if it is not known.
+pub fn moved_offset(topic: &str, partition: i32, old: Option<i64>, new: i64) -> String {
+    let shown = |offset: i64| if offset < 0 { "none".to_owned() } else { offset.to_string() };
+    let old = old.map_or_else(|| "unknown".to_owned(), shown);
+    format!("{topic}-{partition}: {old} to {}", shown(new))
+}
+
+/// The lines for a reset of a group's offsets. They have all `moves`, however many lines that takes.
+pub fn offset_changes(group: &str, moves: Vec<String>) -> Vec<Change> {
+    if moves.is_empty() {
+        return Vec::new();
+    }
+    in_parts("GROUP", group, Some(packed_at_least(moves.len(), moves.into_iter())), 0)
 }
 
 /// The items in their order, but the idle ones last, so that they displace no real change from the details.

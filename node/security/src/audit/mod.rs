@@ -7,7 +7,7 @@ pub mod changes;
 pub mod writer;
 
 use crate::identity::Identity;
-use flowstone_audit::{Action, Change, Event, Gate, Who, kept};
+use flowstone_audit::{Action, Change, CommitRuns, Event, Gate, Who, kept};
 use flowstone_config::Config;
 use flowstone_runtime::{Mailbox, Mailer, mailbox, now, sleep, wall_clock};
 use flowstone_types::{AclOperation, AclResource, Instant, Timestamp, Uuid};
@@ -135,6 +135,8 @@ pub struct Audit {
     accesses: RefCell<HashSet<Access>>,
     /// Whether an access found no room in the queue. Connections must report theirs again.
     has_lost_access: Cell<bool>,
+    /// The commits from outside their groups.
+    commit_runs: RefCell<CommitRuns>,
 }
 
 impl Audit {
@@ -236,6 +238,30 @@ impl Audit {
             }
             let id = kept(client.id.as_deref().unwrap_or_default());
             post.send(Event::Change(who(client), api.row().name, id, change));
+        }
+    }
+
+    /// Whether a commit of this client, which is no member of the group, belongs in the log.
+    pub fn is_reset(&self, client: &Identity, group: &str, now: Instant) -> bool {
+        self.keeps_changes()
+            && self.commit_runs.borrow_mut().is_reset(client.connection.0, group, now)
+    }
+
+    /// Such a commit was stored. `moves` has a text for each offset that it has changed.
+    pub fn offsets_reset(&self, client: &Identity, group: &str, mut moves: Vec<String>) {
+        const LAST: &str = "the next commits of this connection are not logged";
+        let Some(post) = &self.post else { return };
+        let is_last = self.commit_runs.borrow_mut().note_stored(client.connection.0, group, now());
+        if is_last && !moves.is_empty() {
+            moves.push(LAST.to_owned());
+        }
+        let client_id = kept(client.id.as_deref().unwrap_or_default());
+        for change in changes::offset_changes(group, moves) {
+            let api = Api::OffsetCommit.row().name;
+            let event = Event::Change(who(client), api, client_id.clone(), change);
+            if locked(&post.gate).admits(&event) {
+                post.queue(event, true);
+            }
         }
     }
 
