@@ -63,6 +63,8 @@ pub struct Load {
     pub replicas: u64,
     /// The number of partitions whose preferred leader it is.
     pub leaders: u64,
+    /// The bytes that those partitions receive in a second.
+    pub leader_traffic: u64,
 }
 
 /// A broker, with what the plan gives it so far.
@@ -152,6 +154,7 @@ impl Load {
         self.traffic += partition.traffic;
         self.replicas += 1;
         self.leaders += u64::from(is_leader);
+        self.leader_traffic += u64::from(is_leader) * partition.traffic;
     }
 
     fn remove(&mut self, partition: &Partition, is_leader: bool) {
@@ -159,6 +162,7 @@ impl Load {
         self.traffic -= partition.traffic;
         self.replicas -= 1;
         self.leaders -= u64::from(is_leader);
+        self.leader_traffic -= u64::from(is_leader) * partition.traffic;
     }
 }
 

@@ -134,6 +134,52 @@ fn traffic_is_balanced_where_the_bytes_are_even() {
     assert_eq!(planner.changes().count(), 0, "the difference is within the slack");
 }
 
+/// Three brokers with three replicas. Each partition has its leader and its traffic.
+fn fully_replicated(partitions: impl IntoIterator<Item = (i32, u64)>) -> Vec<Partition> {
+    let partition = |(leader, traffic)| Partition {
+        replicas: (leader..leader + 3).map(|id: i32| id % 3).collect(),
+        bytes: 1000,
+        traffic,
+    };
+    partitions.into_iter().map(partition).collect()
+}
+
+fn leaders(planner: &Planner<'_>) -> Vec<(u64, u64)> {
+    planner.loads().values().map(|it| (it.leaders, it.leader_traffic)).collect()
+}
+
+#[test]
+fn the_busy_leaders_of_one_broker_are_shared_without_a_copy() {
+    let busy = [(0, 183_000); 6];
+    let partitions = fully_replicated(busy.into_iter().chain([(1, 0), (2, 0)].repeat(6)));
+    let planner = balanced(&brokers("---"), &partitions);
+    assert_eq!(leaders(&planner), [(6, 366_000); 3]);
+    assert_eq!((planner.changes().count(), copied_bytes(&planner, &partitions)), (8, 0));
+}
+
+#[test]
+fn leaders_stay_if_a_change_gains_next_to_nothing() {
+    let trickle = [(0, 10_000), (1, 0), (2, 0)].repeat(6);
+    let noise = vec![(0, 5_100_000), (0, 5_000_000), (1, 4_900_000), (2, 5_000_000)];
+    let one_hot = [vec![(0, 90_000_000)], [(0, 100), (1, 100), (2, 100)].repeat(100)].concat();
+    for partitions in [trickle, noise, one_hot].map(fully_replicated) {
+        assert_eq!(balanced(&brokers("---"), &partitions).changes().next(), None);
+    }
+}
+
+#[test]
+fn the_traffic_of_many_leaders_ends_within_the_tolerance() {
+    for (seed, mut random) in seeds(30) {
+        let traffic = |at: i32| (at % 3, random.between(0, 1000).pow(2) * u64::from(at % 3 == 0));
+        let partitions = fully_replicated((0..600).map(traffic));
+        let planner = balanced(&brokers("---"), &partitions);
+        assert!(spread(&planner, |it| it.leader_traffic) <= 0.11, "seed {seed}");
+        assert!(spread(&planner, |it| it.leaders) <= 0.100_001, "seed {seed}");
+        let after = applied(&planner, &partitions);
+        assert_eq!(balanced(&brokers("---"), &after).changes().next(), None, "seed {seed}");
+    }
+}
+
 #[test]
 fn larger_disks_get_more_bytes() {
     let mut brokers = brokers("--");

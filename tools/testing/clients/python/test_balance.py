@@ -1,6 +1,8 @@
 """Brokers are balanced, drained and decommissioned with `flowstone`."""
 
+import json
 import subprocess
+import time
 from collections import Counter
 
 import pytest
@@ -9,7 +11,7 @@ from harness.broker import Kafka, chosen
 from harness.command import Command
 from harness.load import Load
 from harness.site import Site
-from harness.until import until
+from harness.until import HANG_SECONDS, until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the nodes of a site are Flowstone's")
 
@@ -105,6 +107,39 @@ def test_a_broker_joins_and_another_one_leaves(start):
     assert flowstone("cluster decommission 3 --yes")["unregistered"] is True
     until(lambda: [row["broker"] for row in flowstone("cluster brokers")] == [2, 4])
     assert flowstone.run("consume orders --from beginning --exit").stdout == ("x" * 10_000 + "\n") * 6
+
+
+def test_the_leaders_of_a_busy_topic_are_spread_over_three_brokers_without_a_copy(start):
+    hosts, flowstone = start(3)
+    join(flowstone, hosts[4])
+    flowstone(f"topics create busy --replica-assignment {','.join(['2:3:4'] * 6)}")
+    flowstone(f"topics create idle --replica-assignment {','.join(['3:4:2', '4:2:3'] * 6)}")
+    flowstone("cluster health --wait")
+    assert flowstone.changes("cluster balance --measure 0 --dry-run") == [], "each broker has six leaders"
+
+    def balance():
+        """Balances, while each partition of `busy` gets the same traffic."""
+        with subprocess.Popen([*flowstone.words, "cluster", "balance", "--measure", "2s", "--json"], stdout=subprocess.PIPE) as balancing:
+            producer = Producer({"bootstrap.servers": hosts[2].bootstrap, "log_level": 0})
+            while balancing.poll() is None:
+                for partition in range(6):
+                    producer.produce("busy", b"x" * 100_000, partition=partition)
+                assert producer.flush(HANG_SECONDS) == 0
+                time.sleep(0.05)
+            assert balancing.returncode == 0
+            return json.load(balancing.stdout)
+
+    def is_spread():
+        """A busy machine may measure little or uneven traffic, and then needs another plan."""
+        plans.append(balance())
+        return Counter(it["replicas"][0] for it in partitions(flowstone, "busy")) == {2: 2, 3: 2, 4: 2}
+
+    plans = []
+    until(is_spread)
+    assert {plan["bytes"] for plan in plans} == {0}
+    assert [row["leader_traffic"]["before"] > 0 for row in plans[0]["brokers"]][1:] == [False, False]
+    until(lambda: Counter(it["leader"] for it in partitions(flowstone, "busy")) == {2: 2, 3: 2, 4: 2})
+    until(lambda: Counter(it["leader"] for it in partitions(flowstone, "idle")) == {2: 4, 3: 4, 4: 4})
 
 
 def test_a_decommission_outlasts_its_bootstrap_broker_and_moves_a_late_replica(start):

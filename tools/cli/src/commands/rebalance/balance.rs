@@ -22,8 +22,9 @@ Examples:
   flowstone cluster balance --throttle 200MB
   flowstone cluster balance --continuous
 
-Balances bytes on disk, then traffic, then the numbers of replicas and of leaders. Replicas of a partition go to
-different racks. Cordoned and drained brokers are left out. After an interruption, repeat the command.";
+Balances bytes on disk, then traffic, then the number of replicas. Replicas of a partition go to different racks.
+It then balances the traffic and the number of leaders, which moves no data.
+Cordoned and drained brokers are left out. After an interruption, repeat the command.";
 
 /// A difference in traffic below this rate is not worth a move.
 const TRAFFIC_SLACK: u64 = 1_000_000;

@@ -128,12 +128,16 @@ impl State {
         let mut loads: BTreeMap<i32, [Load; 2]> =
             loads.map(|((id, before), after)| (id, [before, after])).collect();
         // The planner counts preferred leaders. The next replica leads in place of a drained one.
-        loads.values_mut().flatten().for_each(|load| load.leaders = 0);
+        for load in loads.values_mut().flatten() {
+            *load = Load { leaders: 0, leader_traffic: 0, ..*load };
+        }
         for (place, old) in self.places.iter().zip(&self.partitions) {
             let new = changes.get(place).map_or(&old.replicas, |change| &change.new);
             for (side, replicas) in [&old.replicas, new].into_iter().enumerate() {
-                if let Some(leader) = replicas.iter().min_by_key(|id| self.facts.is_drained(**id)) {
-                    loads.entry(*leader).and_modify(|both| both[side].leaders += 1);
+                let leader = replicas.iter().min_by_key(|id| self.facts.is_drained(**id));
+                if let Some(both) = leader.and_then(|id| loads.get_mut(id)) {
+                    both[side].leaders += 1;
+                    both[side].leader_traffic += old.traffic;
                 }
             }
         }
@@ -208,7 +212,8 @@ impl Plan {
 
     /// Each broker before and after. For people, one column has both.
     pub fn brokers(&self, json: bool) -> Table {
-        let mut table = Table::new(&["broker", "bytes", "traffic", "replicas", "leaders"]);
+        let mut table =
+            Table::new(&["broker", "bytes", "traffic", "replicas", "leaders", "leader_traffic"]);
         for (id, [before, after]) in &self.loads {
             let both = |of: fn(&Load) -> u64, text: fn(u64) -> String| match [before, after].map(of)
             {
@@ -222,6 +227,7 @@ impl Plan {
                 both(|it| it.traffic, |bytes| bytes_text(bytes as f64) + "/s"),
                 both(|it| it.replicas, |count| count.to_string()),
                 both(|it| it.leaders, |count| count.to_string()),
+                both(|it| it.leader_traffic, |bytes| bytes_text(bytes as f64) + "/s"),
             ]);
         }
         table
