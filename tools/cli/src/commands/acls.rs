@@ -26,7 +26,8 @@ Examples:
   flowstone acls list --principal User:billing
   flowstone acls list --topic orders
 
-With a resource, the list also has the ACLs that apply to it by a prefix or by *.";
+With a resource, the list also has the ACLs that apply to it by a prefix or by *.
+With a principal, it also has those of User:*.";
 const ADD_EXAMPLES: &str = "\
 Examples:
   flowstone acls add --principal User:shop --role producer --topic orders
@@ -110,6 +111,9 @@ impl Acls {
             }
             Self::Add { selection, dry_run } => {
                 let wanted = selection.to_add().map_err(Failure::Usage)?;
+                for warning in selection.warnings() {
+                    eprintln!("flowstone: {warning}");
+                }
                 let mut cluster = common.connect()?;
                 let mut new: Vec<Acl> = wanted.difference(&all(&mut cluster)?).cloned().collect();
                 let failures = if dry_run { Vec::new() } else { create(&mut cluster, &mut new)? };

@@ -106,6 +106,16 @@ impl Who {
         given.map(|(kind, (name, _))| (kind.to_owned(), name)).collect()
     }
 
+    /// Refuses a principal in place of a user's name: no client would have that quota. Such a quota can still be deleted.
+    fn check_user(&self) -> Result<(), Failure> {
+        match self.user.as_deref().and_then(|user| user.strip_prefix("User:")) {
+            Some(name) => Err(Failure::Usage(format!(
+                "--user takes the name without User:, such as --user {name}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     fn required(self) -> Result<Entity, Failure> {
         let text = "name --user, --client-id or --ip, or one of their --default- options";
         Some(self.entity()).filter(|it| !it.is_empty()).ok_or(Failure::Usage(text.to_owned()))
@@ -123,6 +133,7 @@ impl Quotas {
                 Ok(table(&all).print(common.json)?)
             }
             Self::Set { who, quotas, dry_run } => {
+                who.check_user()?;
                 let entity = who.required()?;
                 let values = quotas.into_iter().collect();
                 alter(&mut common.connect()?, &entity, &values, Operation::Set, dry_run)?;

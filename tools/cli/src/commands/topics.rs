@@ -217,10 +217,13 @@ impl Create {
             Err(failure) => Err(failure.into()),
             Ok(answer) => {
                 let verb = if self.validate_only { "could be created" } else { "created" };
-                let line = format!(
-                    "{} {verb}: {} partitions, {} replicas",
-                    self.topic, answer["partitions"], answer["replication_factor"]
-                );
+                let count = |key: &str, noun: &str| match answer[key].as_i64() {
+                    Some(count) => format!("{count} {noun}"),
+                    None => format!("the default number of {noun}"),
+                };
+                let partitions = count("partitions", "partitions");
+                let replicas = count("replication_factor", "replicas");
+                let line = format!("{} {verb}: {partitions}, {replicas}", self.topic);
                 Ok(done(common.json, &answer, line)?)
             }
         }
@@ -254,8 +257,15 @@ impl Create {
             let what = || format!("topic {}", self.topic);
             check(what, topic.error_code, topic.error_message.as_deref())?;
             answer["id"] = json!(topic.topic_id.to_string());
-            answer["partitions"] = json!(topic.num_partitions);
-            answer["replication_factor"] = json!(topic.replication_factor);
+            // Without DescribeConfigs on the topic, the response has -1 for both.
+            let told = |count: i32| usize::try_from(count).ok();
+            let assigned = self.replica_assignment.as_ref().map(|all| &all.0);
+            let partitions = told(topic.num_partitions).or(self.partitions.and_then(told));
+            answer["partitions"] = json!(partitions.or(assigned.map(Vec::len)));
+            let factors = [Some(topic.replication_factor), self.replication_factor];
+            let factor = factors.into_iter().flatten().find_map(|it| told(it.into()));
+            let of_assignment = assigned.and_then(|all| all.first()).map(Vec::len);
+            answer["replication_factor"] = json!(factor.or(of_assignment));
         }
         if !self.validate_only {
             cluster.topic_soon(&self.topic)?; // So that whoever comes next can use it.

@@ -182,6 +182,35 @@ def test_a_feature_is_downgraded_and_upgraded_by_a_release(admin):
     until(lambda: level() == 1)
 
 
+def test_a_principal_in_place_of_a_user_gets_no_quota(admin):
+    assert "without User:, such as --user shop" in admin.fails("quotas set --user User:shop producer_byte_rate=1MB", 2)
+    assert admin("quotas list --user User:shop") == []
+
+
+def test_a_principal_whose_type_has_another_case_gets_a_warning(admin):
+    warnings = [admin.fails(f"acls add --principal {principal} --operation Read --topic t --dry-run", 0) for principal in ("user:shop", "User:shop")]
+    assert ["the ACLs of user:shop do not apply to User:shop" in text for text in warnings] == [True, False]
+
+
+def test_the_acls_of_a_principal_include_those_of_all_users(admin, name):
+    admin(f"acls add --principal User:* --operation Read --topic {name}")
+    until(lambda: "User:*" in [row["principal"] for row in admin(f"acls list --principal User:{name}")])
+    assert admin.changes(f"acls remove --principal User:{name} --yes") == []
+    admin(f"acls remove --topic {name} --yes")
+    until(lambda: admin(f"acls list --principal User:{name}") == [])
+
+
+def test_a_topic_is_reported_as_it_was_asked_for_if_its_configs_are_hidden(node, admin, name):
+    admin(f"users set {name}", "secret")
+    admin(f"acls add --principal User:{name} --operation Create,Describe --topic {name} --prefixed")
+    team = client(node, name, "secret")
+    until(lambda: team.run(f"topics create {name} --validate-only").returncode == 0)
+    assert team.run(f"topics create {name}-a -p 3").stdout == f"{name}-a created: 3 partitions, the default number of replicas\n"
+    created = [team(f"topics create {name}-{words}") for words in ("b -r 1", "c --replica-assignment 1,1")]
+    assert [(it["partitions"], it["replication_factor"]) for it in created] == [(None, 1), (2, 1)]
+    admin(f"acls remove --principal User:{name} --yes")
+
+
 def test_a_delegation_token_is_created_renewed_and_expired(node, admin):
     admin("users set tessa", "secret\n")
     tessa = client(node, "tessa", "secret")

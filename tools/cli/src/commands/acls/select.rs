@@ -112,6 +112,17 @@ impl Selection {
         Ok(acls)
     }
 
+    /// A sentence for each principal whose type is `User` in another case. Its ACLs apply to no user.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.principal.iter().filter_map(|principal| {
+            let (kind, name) = principal.split_once(':')?;
+            let is_misspelt = kind != "User" && kind.eq_ignore_ascii_case("User");
+            is_misspelt.then(|| {
+                format!("principals are case-sensitive, so the ACLs of {principal} do not apply to User:{name}")
+            })
+        })
+    }
+
     /// Refuses an `acls remove` that matches the ACLs of all principals on all resources.
     pub fn check_removal(&self) -> Result<(), String> {
         if self.principal.is_empty() && self.resources().is_empty() {
@@ -125,7 +136,9 @@ impl Selection {
     /// Whether `acls remove` removes this ACL.
     pub fn removes(&self, acl: &Acl) -> bool {
         let is_named = |resource, name: &str| self.names(acl, resource, name);
-        acl.permission == self.permission().number() && self.matches(acl, is_named)
+        acl.permission == self.permission().number()
+            && has(&self.principal, &acl.principal)
+            && self.matches(acl, is_named)
     }
 
     /// Whether `acls list` shows this ACL.
@@ -135,11 +148,12 @@ impl Selection {
             let covers = if is_prefix { name.starts_with(&acl.name) } else { acl.name == "*" };
             self.names(acl, resource, name) || covers
         };
-        (!self.deny || acl.permission == AclPermission::Deny.number()) && self.matches(acl, applies)
+        (!self.deny || acl.permission == AclPermission::Deny.number())
+            && (has(&self.principal, &acl.principal) || acl.principal == EVERYONE)
+            && self.matches(acl, applies)
     }
 
     fn matches(&self, acl: &Acl, is_for: impl Fn(AclResource, &str) -> bool) -> bool {
-        let has = |all: &[String], one: &String| all.is_empty() || all.contains(one);
         let resources = self.resources();
         let has_resource = if resources.is_empty() {
             !self.prefixed || acl.pattern == AclPattern::Prefixed.number()
@@ -150,10 +164,7 @@ impl Selection {
             || AclResource::from_number(acl.resource).is_some_and(|resource| {
                 self.operations(resource).iter().any(|it| it.number() == acl.operation)
             });
-        has(&self.principal, &acl.principal)
-            && has(&self.host, &acl.host)
-            && has_resource
-            && has_operation
+        has(&self.host, &acl.host) && has_resource && has_operation
     }
 
     /// Whether the ACL has exactly this name and the pattern of the command line.
@@ -189,6 +200,13 @@ impl Selection {
     }
 }
 
+/// Whether the values of an option have this one. An option that is left out has all.
+fn has(all: &[String], one: &String) -> bool {
+    all.is_empty() || all.contains(one)
+}
+
+/// The ACLs of this principal apply to all principals.
+const EVERYONE: &str = "User:*";
 const NO_RESOURCE: &str = "a resource is missing: --topic, --group, --cluster, --transactional-id, --delegation-token or --token-owner";
 
 fn principal(text: &str) -> Result<String, String> {
@@ -252,6 +270,13 @@ mod tests {
         assert!(principal("billing").is_err() && operation("publish").is_err());
         assert_eq!(operation("alter-configs"), Ok(AclOperation::AlterConfigs));
         assert!(selection("--operation read").check_removal().is_err());
+    }
+
+    #[test]
+    fn the_acls_of_everyone_are_listed_for_a_principal_but_not_removed() {
+        let all = selection("--principal User:* --operation read --topic t").to_add().unwrap();
+        let of_one = selection("--principal User:a");
+        assert!(all.iter().all(|acl| of_one.lists(acl) && !of_one.removes(acl)));
     }
 
     #[test]
