@@ -58,11 +58,11 @@ extensions! {
         "Undeletes the topic from the logs that the brokers keep. The request has 0 partitions, so Apache Kafka refuses it.";
     RESTORE_TOPIC = 0x4661, "CreateTopics request, topic",
         "Restores the topic from tiered storage, with the id of its objects and a later leader epoch. The request has 0 partitions, so Apache Kafka refuses it.";
-    CONNECTIONS = 0x4680, "DescribeLogDirs request and response",
+    CONNECTIONS = 0x4690, "DescribeLogDirs request and response",
         "The broker's connections that a filter selects.";
-    END_CONNECTIONS = 0x4680, "AlterReplicaLogDirs request and response",
+    END_CONNECTIONS = 0x4690, "AlterReplicaLogDirs request and response",
         "Ends the clients' connections that a filter selects. The request names no directory, so Apache Kafka does nothing.";
-    FOR_RESTORE = 0x4680, "CreatePartitions request and IncrementalAlterConfigs request",
+    FOR_RESTORE = 0x4690, "CreatePartitions request and IncrementalAlterConfigs request",
         "A restore from tiered storage changes an existing topic. The rules for topics do not apply if the client has Alter on the cluster.";
     FLUSHED_BROKER_EPOCH = 10_000, "BrokerRegistration request",
         "The broker epoch of the last run, if that run acknowledged only flushed records.";
