@@ -16,9 +16,9 @@ impl Default for Pause {
 }
 
 impl Pause {
-    /// Without another call, the process counts as paused after this time.
-    pub fn suspect_after(&self, time: Instant) {
-        self.0.store(time.0, Relaxed);
+    /// Without another call, the process counts as paused after this time. Returns the previous time.
+    pub fn suspect_after(&self, time: Instant) -> Instant {
+        Instant(self.0.swap(time.0, Relaxed))
     }
 
     /// Whether the process was paused, and the broker has not learned yet what has happened meanwhile.

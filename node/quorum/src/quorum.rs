@@ -356,11 +356,17 @@ impl MetadataQuorum {
     /// Whether this node has got metadata from the leader after `time`, and its shards have applied
     /// all records that were committed then.
     pub fn has_caught_up_since(&self, time: Instant) -> bool {
-        let committed = match self.leading_epoch() {
-            Some(_) => self.0.raft.borrow().high_watermark().map(|end| (now(), end)),
-            None => self.0.told_committed.get(),
+        self.caught_up_at() > Some(time)
+    }
+
+    /// When this node last got metadata from the leader, if its shards have applied all records
+    /// that were committed then.
+    pub fn caught_up_at(&self) -> Option<Instant> {
+        let (at, end) = match self.leading_epoch() {
+            Some(_) => (now(), self.0.raft.borrow().high_watermark()?),
+            None => self.0.told_committed.get()?,
         };
-        committed.is_some_and(|(at, end)| at > time && self.0.followed.get() >= end)
+        (self.0.followed.get() >= end).then_some(at)
     }
 
     /// Why requests to other nodes of the quorum fail, if they do.

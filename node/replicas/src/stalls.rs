@@ -1,5 +1,7 @@
 //! A shard's state for ending stalls before Kafka's timeouts. The tasks are in node/broker's `cluster/stalls/`.
 
+use crate::replicas::Replicas;
+use flowstone_partition::stalls::Verdict;
 use flowstone_runtime::local::Notify;
 use flowstone_types::PartitionId;
 use std::cell::{Cell, RefCell};
@@ -10,15 +12,40 @@ pub struct Stalls {
     /// The partitions that have waited for a follower since the last check. One that has left the shard and returned may be here twice.
     listed: RefCell<Vec<PartitionId>>,
     has_listed: Notify,
-    /// While no controller answers: how many of the shard's leaders send their clients away.
-    pub cut_off: Cell<Option<u64>>,
+    verdict: Cell<Verdict>,
+    /// The broker has published a verdict. It also does so at the end of a pause.
+    pub has_verdict: Notify,
+    /// How many of the shard's leaders send their clients away.
+    pub cut_off_leaders: Cell<u64>,
     /// Proposals to remove a silent follower from an ISR.
     pub silent_removals: Cell<u64>,
     /// Replicas that have left their ISR because their disk was slow.
     pub slow_removals: Cell<u64>,
 }
 
+impl Replicas {
+    /// Applies the broker's verdict to this shard's leaders. Returns how many of them send their clients away.
+    pub fn follow_verdict(&self, verdict: Verdict) -> u64 {
+        let stalls = &self.work.stalls;
+        let was_cut_off = stalls.verdict.replace(verdict).cut_off_timeouts().is_some();
+        let timeouts = verdict.cut_off_timeouts();
+        if was_cut_off || timeouts.is_some() {
+            let mut count = 0;
+            self.for_each(|partition| count += u64::from(partition.check_cut_off(timeouts)));
+            stalls.cut_off_leaders.set(count);
+        }
+        stalls.has_verdict.notify_all();
+        stalls.cut_off_leaders.get()
+    }
+}
+
 impl Stalls {
+    /// Whether this broker may still lead.
+    #[inline]
+    pub const fn verdict(&self) -> Verdict {
+        self.verdict.get()
+    }
+
     /// A partition has begun to wait for a follower.
     pub(crate) fn list(&self, id: PartitionId) {
         self.listed.borrow_mut().push(id);

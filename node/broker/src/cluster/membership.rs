@@ -40,8 +40,8 @@ pub struct Membership {
     pub(super) met_neighbours: RefCell<BTreeSet<NodeId>>,
     /// The connection for heartbeats has ended, or the answer to a heartbeat is late.
     pub(super) lost_controller: Cell<bool>,
-    /// One of these has changed, or the controlled shutdown has begun.
-    pub(super) connections_changed: Notify,
+    /// One of these has changed, or `standing.rs` must check for another reason.
+    pub(super) standing_changed: Notify,
     /// The voters that it reaches, for a witness that is the active controller.
     pub(super) reached_voters: RefCell<BTreeSet<NodeId>>,
     /// When it last sent requests to the voters for that.
@@ -102,7 +102,7 @@ impl Membership {
             self.neighbours.borrow_mut().remove(&id)
         };
         if before != is_lost {
-            self.connections_changed.notify_all();
+            self.standing_changed.notify_all();
         }
         if (before == Some(true)) != (is_lost == Some(true)) {
             // The next heartbeat is sent at once: the controller keeps the last report until then.
@@ -113,7 +113,7 @@ impl Membership {
     /// Sets [`Self::lost_controller`].
     pub fn note_controller(&self, is_lost: bool) {
         if self.lost_controller.replace(is_lost) != is_lost {
-            self.connections_changed.notify_all();
+            self.standing_changed.notify_all();
         }
     }
 }

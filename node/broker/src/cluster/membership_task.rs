@@ -6,9 +6,7 @@ use super::controller_rpcs::ToController;
 use super::membership::interval;
 use super::stalls::slow_disks;
 use super::witness;
-use super::{
-    controller_link, doubts, flushed_run, health, kept_logs, neighbours, pauses, quorum_task,
-};
+use super::{controller_link, flushed_run, health, kept_logs, neighbours, quorum_task, standing};
 use crate::broker::Broker;
 use anyhow::bail;
 use flowstone_base::node::{ListenerPlan, Node};
@@ -398,8 +396,7 @@ fn start_beating(broker: &Rc<Broker>) {
     if !broker.membership().beats.replace(true) {
         broker.membership().answered.set(now());
         spawn(beat(Rc::clone(broker)));
-        spawn(doubts::watch(Rc::clone(broker)));
-        spawn(pauses::watch(Rc::clone(broker)));
+        spawn(standing::watch(Rc::clone(broker)));
         spawn(neighbours::watch(Rc::clone(broker)));
         spawn(slow_disks::watch(Rc::clone(broker)));
     }
@@ -517,7 +514,7 @@ pub async fn leave(broker: &Rc<Broker>) {
     }
     info!("starting controlled shutdown: moving leaderships to other brokers");
     broker.node.status.begin_to_leave();
-    membership.connections_changed.notify_all();
+    membership.standing_changed.notify_all();
     membership.changed.notify_all();
     let began = now();
     let until = began.after(HANDOVER_MAX);

@@ -7,7 +7,7 @@
 //! | to the active controller | `controller_link` sends requests of this broker, and `forward` those of clients |
 //! | from other nodes | `node_apis` lists the requests, `node_requests` dispatches them to the quorum, `controller_rpcs` or `envelope` |
 //! | evidence for the controller | `neighbours` finds brokers whose process has ended, and `flushed_run` shows that a crash has lost nothing |
-//! | when others may lead in its place | `doubts` lists the causes, and tells the leaders on all shards. `pauses` notices that this process did not run |
+//! | when others may lead in its place | `standing` gathers the evidence, and tells the leaders on all shards one verdict |
 //! | before Kafka's timeouts | `stalls/` handles silent followers, slow disks, and a broker that is cut off |
 //! | for health checks | `health` finds the disks, replicas and metadata that do not work |
 //! | for the log | `ignored_settings` finds the keys of the file that the metadata overrides |
@@ -22,7 +22,6 @@ pub mod controller_calls;
 pub mod controller_link;
 pub mod controller_rpcs;
 pub mod cordons;
-pub mod doubts;
 pub mod envelope;
 pub mod flushed_run;
 pub mod forward;
@@ -38,7 +37,6 @@ pub mod neighbours;
 pub mod node_apis;
 pub mod node_requests;
 pub mod own_produce;
-mod pauses;
 pub mod peers;
 pub mod pending_topics;
 pub mod producer_ids;
@@ -46,5 +44,6 @@ pub mod quorum;
 pub mod quorum_task;
 pub mod replica_dirs;
 pub mod stalls;
+mod standing;
 pub mod token_sweep;
 pub mod witness;

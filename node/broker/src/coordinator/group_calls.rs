@@ -99,7 +99,7 @@ pub async fn fetch_offsets(
 ) -> Vec<Answer> {
     let by_controller = async |until: Instant| {
         sleep(FOLLOWERS_LATE).await;
-        let may_be_fenced = || broker.replicas.work.unconfirmed.get().is_some();
+        let may_be_fenced = || broker.replicas.work.stalls.verdict().fetch_timeout().is_some();
         if wait_for_metadata(&broker, until).await && !may_be_fenced() {
             let leader = broker.view.image().topics.partition(id).map(|it| it.leader);
             return if leader == Some(broker.node.id) {

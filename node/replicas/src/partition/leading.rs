@@ -6,6 +6,7 @@ use crate::wakes::Wake;
 use flowstone_base::refusal::Refusal;
 use flowstone_partition::{
     AlterPartitionError, Altered, ChangeId, FollowerAnswer, FollowerFetch, On, Refused, Role,
+    WaitKey,
 };
 use flowstone_runtime::local::Notify;
 use flowstone_runtime::{deadline, now, turn_began};
@@ -128,13 +129,22 @@ impl Partition {
                 return Ok(answer);
             }
             let key = self.await_change(on, Rc::clone(&change) as Wake);
-            let in_time = deadline(until, next).await;
-            if let Some(key) = key {
-                self.forget(key);
-            }
-            if in_time.is_none() {
+            let _registered = key.map(|key| RegisteredWait { partition: self, key });
+            if deadline(until, next).await.is_none() {
                 return Err(ErrorCode::RequestTimedOut.into());
             }
         }
+    }
+}
+
+/// The partition forgets a wait when this is dropped, also if the waiting future is cancelled.
+struct RegisteredWait<'a> {
+    partition: &'a Partition,
+    key: WaitKey,
+}
+
+impl Drop for RegisteredWait<'_> {
+    fn drop(&mut self) {
+        self.partition.forget(self.key);
     }
 }

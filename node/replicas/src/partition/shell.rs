@@ -138,7 +138,7 @@ impl Shell {
 
     /// Whether a batch may be appended now, and with which leader epoch.
     pub fn may_append(&self, acks: Option<Acks>) -> Result<LeaderEpoch, Refused> {
-        match self.work.unconfirmed.get() {
+        match self.work.stalls.verdict().fetch_timeout() {
             None => self.replica().may_append(acks),
             Some(patience) => {
                 self.hear_sessions();
@@ -150,7 +150,11 @@ impl Shell {
     /// Whether fetches of the in-sync followers can prove that this broker still leads. They cannot
     /// if the broker may have been fenced, and the ISR is below its minimum.
     pub fn may_trust_confirmation(&self) -> Result<(), Refused> {
-        self.work.unconfirmed.get().map_or(Ok(()), |_| self.replica().may_read_unconfirmed())
+        self.work
+            .stalls
+            .verdict()
+            .fetch_timeout()
+            .map_or(Ok(()), |_| self.replica().may_read_unconfirmed())
     }
 
     /// Tells the replica when each follower's fetch session last asked for this partition.

@@ -21,7 +21,7 @@ impl Partition {
 
     /// Tells a leader whether the controller is lost, and then how long its followers may take to fetch. Returns whether the
     /// leader sends its clients away.
-    pub fn check_cut_off(&self, timeouts: Option<FetchTimeouts>) -> bool {
+    pub(crate) fn check_cut_off(&self, timeouts: Option<FetchTimeouts>) -> bool {
         if !self.has_followers() {
             return false;
         }
@@ -40,10 +40,10 @@ impl Partition {
         self.ask(Core::ask_followers).ok()
     }
 
-    /// Waits until an in-sync follower has confirmed, or the leader epoch is over. Returns false if `until` comes first.
-    pub async fn await_follower(&self, asked: Confirmation, until: Instant) -> bool {
+    /// Waits until an in-sync follower has confirmed, the leader epoch is over, or `until` has come.
+    pub async fn await_follower(&self, asked: Confirmation, until: Instant) {
         let is_over = |replica: &Core| Ok((replica.is_followed(asked) != Ok(false)).then_some(()));
-        self.wait_for(On::Confirmation, until, is_over).await.is_ok()
+        let _ = self.wait_for(On::Confirmation, until, is_over).await; // The caller goes on in any case.
     }
 
     /// The controller asks the leader of `epoch` to hand over.

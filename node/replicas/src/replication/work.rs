@@ -16,7 +16,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// What is fetched in the same requests.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -63,9 +62,6 @@ pub struct Work {
     pub lost: Cell<usize>,
     /// The controller is being told of them.
     pub is_telling: Cell<bool>,
-    /// How long followers may be silent before a leader assumes that it was replaced. It is set while the broker might
-    /// not learn of a successor, for example without answers from the controller, and during a controlled shutdown.
-    pub unconfirmed: Cell<Option<Duration>>,
     /// The state for silent followers, slow disks, and a broker that is cut off.
     pub stalls: Stalls,
     /// Whether followers save the records that they truncate (`flowstone.repair.pending`).

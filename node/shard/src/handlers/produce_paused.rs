@@ -6,12 +6,10 @@
 use crate::shard::Shard;
 use flowstone_runtime::now;
 use flowstone_types::PartitionId;
+use futures_lite::future::or;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a waiting request checks whether the controller has answered.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest wait. The broker stops suspecting a pause much sooner, unless the shard that watches
 /// for pauses is stalled itself.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -22,16 +20,19 @@ pub async fn wait(shard: &Rc<Shard>, ids: impl Iterator<Item = PartitionId>) {
     let until = now().after(WAIT_MAX);
     let wait = move |owner: &Rc<Shard>, id, ()| {
         let partition = owner.replicas.find(id);
-        let node = Arc::clone(&owner.node);
+        let owner = Rc::clone(owner);
         let asked = partition.as_ref().and_then(|it| it.ask_followers());
         async move {
             let Some((partition, asked)) = partition.zip(asked) else { return };
-            while node.status.pause.is_suspected(now()) && now() < until {
-                if partition.await_follower(asked, now().after(POLL_INTERVAL)).await {
-                    return;
-                }
-            }
+            let is_followed = partition.await_follower(asked, until);
+            or(is_followed, end_of_pause(&owner)).await;
         }
     };
     shard.on_owners(ids.map(|id| (id, ())).collect(), wait).await;
+}
+
+async fn end_of_pause(shard: &Shard) {
+    while shard.node.status.pause.is_suspected(now()) {
+        shard.replicas.work.stalls.has_verdict.notified().await;
+    }
 }

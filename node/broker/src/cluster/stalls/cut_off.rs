@@ -1,13 +1,11 @@
 //! Sends clients to other brokers while this broker's metadata may name it as a leader that it no longer is.
 
-use super::timing::in_force;
 use flowstone_metadata::Image;
-use flowstone_partition::stalls::FetchTimeouts;
 use flowstone_runtime::now;
 use flowstone_security::software::Software;
 use flowstone_shard::connections::client::Client;
 use flowstone_shard::shard::Shard;
-use flowstone_types::{Instant, LeaderEpoch, NodeId, PartitionId};
+use flowstone_types::{LeaderEpoch, NodeId, PartitionId};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::BrokerId;
 use flowstone_wire::messages::metadata_response::MetadataResponseTopic;
@@ -17,50 +15,21 @@ use std::future::ready;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The least time between two checks of all partitions.
-const CHECKS_APART: Duration = Duration::from_millis(400);
 /// A connection counts as a producer's for so long after a Produce.
 const PRODUCES_FOR: Duration = Duration::from_secs(5);
 
-/// Tells the leaders on all shards whether the controller is lost.
-#[derive(Default)]
-pub struct Leaders {
-    /// When they were last told that it is lost. `None` once they know that it is back.
-    told_at: Option<Instant>,
-}
-
-impl Leaders {
-    /// While no controller has answered for a session, `timeouts` says how long the followers may take to fetch.
-    pub async fn check(&mut self, shard: &Rc<Shard>, timeouts: Option<FetchTimeouts>) {
-        let timeouts = timeouts.filter(|_| in_force(&shard.view).is_some());
-        match (self.told_at, timeouts) {
-            (None, None) => return,
-            (Some(at), Some(_)) if now().since(at) < CHECKS_APART => return,
-            _ => self.told_at = timeouts.map(|_| now()),
-        }
-        let check = move |shard: Rc<Shard>| {
-            let mut count = 0;
-            shard
-                .replicas
-                .for_each(|partition| count += u64::from(partition.check_cut_off(timeouts)));
-            shard.replicas.work.stalls.cut_off.set(timeouts.map(|_| count));
-            ready(count)
-        };
-        let count: u64 = shard.on_all(check).await.into_iter().sum();
-        if count > 0 {
-            let text = || {
-                format!(
-                    "is cut off from the controller and from followers; the clients of {count} partitions get NOT_LEADER_OR_FOLLOWER"
-                )
-            };
-            shard.metrics.symptoms.borrow_mut().note(
-                now(),
-                Kind::CutOff,
-                format!("broker {}", shard.node.id),
-                text,
-            );
-        }
+/// Notes for the health checks that the leaders of `count` partitions send their clients away.
+pub fn report(shard: &Shard, count: u64) {
+    if count == 0 {
+        return;
     }
+    let text = || {
+        format!(
+            "is cut off from the controller and from followers; the clients of {count} partitions get NOT_LEADER_OR_FOLLOWER"
+        )
+    };
+    let broker = format!("broker {}", shard.node.id);
+    shard.metrics.symptoms.borrow_mut().note(now(), Kind::CutOff, broker, text);
 }
 
 /// Corrects a Metadata response for the leaders of this broker that are cut off or have stepped down.
@@ -127,8 +96,8 @@ pub async fn stepped_down(
 /// A client has asked for a leader or a coordinator twice in a row. In a room that is cut off, the brokers would send it to each other
 /// for ever, so its connection is closed after the response.
 pub fn asks_again(shard: &Shard, client: &Client) {
-    if shard.replicas.work.stalls.cut_off.get().is_some() && shard.view.config().settings.two_racks
-    {
+    let is_cut_off = shard.replicas.work.stalls.verdict().cut_off_timeouts().is_some();
+    if is_cut_off && shard.view.config().settings.two_racks {
         send_away(client);
     }
 }

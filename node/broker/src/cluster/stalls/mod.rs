@@ -6,4 +6,4 @@ mod probe;
 pub mod silent_followers;
 pub mod slow_disks;
 pub mod slow_replicas;
-mod timing;
+pub mod timing;

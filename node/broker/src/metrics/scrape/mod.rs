@@ -324,7 +324,7 @@ impl OfShard {
             isr_refused: changes.refused.get(),
             silent_removals: broker.replicas.work.stalls.silent_removals.get(),
             slow_removals: broker.replicas.work.stalls.slow_removals.get(),
-            cut_off: broker.replicas.work.stalls.cut_off.get().unwrap_or(0),
+            cut_off: broker.replicas.work.stalls.cut_off_leaders.get(),
             partitions: partitions.collect(),
             apart: broker.metrics.apart(),
             refused: broker.metrics.refused(),

@@ -17,7 +17,7 @@ use flowstone_types::Instant;
 const CONSUMERS_REFUSED_EVERY: u64 = 3;
 
 /// How long a leader without a controller waits for fetches before it takes itself for cut off.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FetchTimeouts {
     /// If no in-sync follower fetches.
     pub of_all: Duration,

@@ -9,16 +9,19 @@
 //! | `silence.rs` | whether another broker is silent |
 //! | `silent_followers.rs` | which silent followers leave the ISR |
 //! | `disk.rs` | whether a disk is slow |
+//! | `standing.rs` | whether this broker may have been replaced as a leader |
 //! | `cut_off.rs` | when a leader sends its clients away |
 
 mod cut_off;
 mod disk;
 mod silence;
 mod silent_followers;
+mod standing;
 mod timing;
 
 pub(crate) use cut_off::CutOff;
 pub use cut_off::FetchTimeouts;
 pub use disk::{DiskSample, DiskSpeed, DiskWatch, TestWrite};
 pub use silence::{Hearing, Silence};
+pub use standing::{Doubt, Evidence, Judgement, QuorumRole, Standing, Verdict};
 pub use timing::{Check, Lateness, Timing};

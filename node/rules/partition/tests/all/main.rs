@@ -8,6 +8,7 @@ mod reads;
 mod rest;
 mod stall_detection;
 mod stalls;
+mod standing;
 mod step_down;
 mod support;
 mod throttle;
