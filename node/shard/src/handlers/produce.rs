@@ -331,7 +331,14 @@ impl Begun {
         entries
     }
 
-    /// Appends checked batches, once their logs are open and their transaction is verified.
+    /// Appends checked batches. Before that, it waits in each of these cases, in this order:
+    /// - the broker was paused, and has yet to hear from a follower or the controller;
+    /// - the log of a new partition is still being opened;
+    /// - the transaction coordinator has yet to verify a transactional batch;
+    /// - the partition is moving to another shard;
+    /// - the leader is comparing its log with tiered storage. Only `acks=0` waits for that;
+    /// - too many bytes already wait for the disk;
+    /// - the mailbox of the partition's shard is full.
     async fn submit(&mut self, call: Call<'_>, transactional_id: &str, mut entries: Vec<Entry>) {
         let Call { shard, client, .. } = call;
         self.timeline.waited(Stage::Local, Cause::Checks, None);
