@@ -12,7 +12,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use flowstone_metadata::records::{AccessControlEntryRecord, RemoveAccessControlEntryRecord};
-use flowstone_metadata::{AddressRange, Image, MetadataRecord};
+use flowstone_metadata::{AclResources, AddressRange, Image, MetadataRecord};
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource, Uuid};
 
 /// A literal name that matches every name.
@@ -32,13 +32,14 @@ pub fn create_acls(
 ) -> Decision<Vec<Result<(), ApiError>>> {
     let mut answers: Vec<_> =
         acls.iter().map(|acl| check_new(acl).and_then(|()| check_host(image, &acl.host))).collect();
-    // Sorted by content, so that the image is scanned only once for all new ACLs.
+    let exists = |acl: &AccessControlEntryRecord| {
+        let mut similar = image.acls.with_pattern(acl.resources(), Some(&acl.principal));
+        similar.any(|known| known.content() == acl.content())
+    };
+    // By content, because a request may repeat an ACL.
     let mut wanted: BTreeMap<_, &AccessControlEntryRecord> = BTreeMap::new();
-    for (acl, _) in acls.iter().zip(&answers).filter(|(_, answer)| answer.is_ok()) {
-        wanted.insert(said(acl), acl);
-    }
-    for known in image.acls.values() {
-        wanted.remove(&said(known));
+    for (acl, _) in acls.iter().zip(&answers).filter(|(acl, it)| it.is_ok() && !exists(acl)) {
+        wanted.insert(acl.content(), acl);
     }
     let record = |acl: &AccessControlEntryRecord| {
         let mut id = random.id();
@@ -56,14 +57,6 @@ pub fn create_acls(
         refuse_all(&mut records, &mut answers, &too_large);
     }
     Decision::atomic(records, answers)
-}
-
-/// The content of an ACL, without its id.
-fn said(acl: &AccessControlEntryRecord) -> (i8, &str, i8, &str, &str, i8, i8) {
-    let AccessControlEntryRecord { resource_name, principal, host, .. } = acl;
-    let resource = acl.resource_type;
-    let pattern = acl.pattern_type;
-    (resource, resource_name, pattern, principal, host, acl.operation, acl.permission_type)
 }
 
 fn invalid(message: impl Into<String>) -> ApiError {
@@ -172,6 +165,13 @@ impl AclFilter {
         Ok(())
     }
 
+    /// The resources of all ACLs that it selects, if it names one pattern.
+    fn exact_resources(&self) -> Option<AclResources<'_>> {
+        let is_exact = self.resource_type != ANY && !matches!(self.pattern_type, ANY | MATCH);
+        let name = self.resource_name.as_deref().filter(|_| is_exact)?;
+        Some((self.resource_type, name, self.pattern_type))
+    }
+
     /// Whether the filter selects this ACL.
     pub fn matches(&self, acl: &AccessControlEntryRecord) -> bool {
         let number = |wanted: i8, has: i8| wanted == ANY || wanted == has;
@@ -234,5 +234,11 @@ pub fn describe_acls<'a>(
     filter: &AclFilter,
 ) -> Result<Vec<&'a AccessControlEntryRecord>, ApiError> {
     filter.check()?;
-    Ok(image.acls.values().map(|acl| &**acl).filter(|acl| filter.matches(acl)).collect())
+    let Some(resources) = filter.exact_resources() else {
+        return Ok(image.acls.values().map(|acl| &**acl).filter(|it| filter.matches(it)).collect());
+    };
+    let similar = image.acls.with_pattern(resources, filter.principal.as_deref());
+    let mut found: Vec<_> = similar.filter(|acl| filter.matches(acl)).collect();
+    found.sort_unstable_by_key(|acl| acl.id);
+    Ok(found)
 }

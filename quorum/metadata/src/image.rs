@@ -5,11 +5,12 @@
 //!
 //! Invariant: the same records in the same order give the same image on every node.
 
+use crate::acls::Acls;
 use crate::features::{METADATA_VERSION, MetadataVersion, serves};
 use crate::kept::KeptTopics;
 use crate::records::{
-    AccessControlEntryRecord, DelegationTokenRecord, RegisterBrokerRecord,
-    RegisterControllerRecord, UserScramCredentialRecord,
+    DelegationTokenRecord, RegisterBrokerRecord, RegisterControllerRecord,
+    UserScramCredentialRecord,
 };
 use crate::topics::Topics;
 use alloc::collections::BTreeMap;
@@ -17,7 +18,7 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
-use flowstone_types::{NodeId, Uuid};
+use flowstone_types::NodeId;
 use imbl::OrdMap;
 
 /// The state of the cluster at one offset of the metadata log. A clone costs a dozen reference counts. Images
@@ -40,8 +41,8 @@ pub struct Image {
     pub client_quotas: OrdMap<QuotaEntity, Arc<BTreeMap<String, f64>>>,
     /// The first producer id that was not allocated yet.
     pub next_producer_id: i64,
-    /// ACLs, by id.
-    pub acls: OrdMap<Uuid, Arc<AccessControlEntryRecord>>,
+    /// ACLs.
+    pub acls: Acls,
     /// SCRAM credentials, by mechanism and user.
     pub scram: OrdMap<(i8, String), Arc<UserScramCredentialRecord>>,
     /// Delegation tokens, by id.

@@ -11,6 +11,7 @@
 
 extern crate alloc;
 
+mod acls;
 mod address_range;
 mod apply;
 mod credentials;
@@ -32,11 +33,14 @@ mod snapshot;
 pub mod snapshot_file;
 mod topics;
 
+pub use acls::{AclResources, Acls};
 pub use address_range::AddressRange;
 pub use credentials::{Credential, DeletedCredentials};
 pub use delta::{Delta, changed_acls};
 pub use features::MetadataVersion;
 pub use image::{ConfigResource, Image, QuotaEntity, ResourceKind};
+/// The map of images, whose copies share their nodes. An index that follows the images uses it too.
+pub use imbl::OrdMap;
 pub use load::{LoadError, Loader};
 pub use losses::Loss;
 pub use record::{MetadataRecord, RecordError};

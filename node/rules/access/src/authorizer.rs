@@ -4,9 +4,9 @@ use crate::client::Client;
 use crate::names::{EVERY_NAME, Names};
 use crate::super_users::SuperUsers;
 use flowstone_metadata::records::AccessControlEntryRecord;
-use flowstone_metadata::{AddressRange, Image, changed_acls};
+use flowstone_metadata::{AddressRange, Image, OrdMap, changed_acls};
 use flowstone_types::{AclOperation, AclPattern, AclPermission, AclResource};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -16,18 +16,21 @@ const EVERYONE: &str = "User:*";
 const EVERY_HOST: &str = "*";
 
 /// Kafka's `StandardAuthorizer` at one state of the ACLs. It is immutable and can be shared between threads.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Authorizer {
     super_users: SuperUsers,
     allow_if_no_acl: bool,
     /// By principal, as `User:name`.
-    grants: HashMap<Arc<str>, Arc<ByResource<Vec<Grant>>>>,
+    grants: OrdMap<Arc<str>, Arc<ByResource<Grants>>>,
     /// The patterns of all ACLs, whoever they are for. Empty if `allow_if_no_acl` is off.
     protected: ByResource<()>,
 }
 
 /// One value for each resource type.
 pub type ByResource<T> = [Names<T>; 6];
+
+/// What ACLs say about one principal and one pattern.
+pub type Grants = Arc<[Grant]>;
 
 /// What ACLs say about one principal, one pattern and one host.
 #[derive(Debug)]
@@ -128,25 +131,42 @@ impl Authorizer {
     ///
     /// Takes a few microseconds for each ACL, so build it once for all shards.
     pub fn new(super_users: SuperUsers, allow_if_no_acl: bool, image: &Image) -> Self {
-        let grants = grants(image.acls.values());
-        let protected = protected(allow_if_no_acl, image);
-        Self { super_users, allow_if_no_acl, grants: grants.collect(), protected }
+        let protected = ByResource::default();
+        let empty = Self { super_users, allow_if_no_acl, grants: OrdMap::new(), protected };
+        empty.updated(&Image::default(), image)
     }
 
-    /// The same settings with the ACLs of `after`. This one has those of `before`. Only the principals whose ACLs have changed
+    /// The same settings with the ACLs of `after`. This one has those of `before`. Only the patterns whose ACLs have changed
     /// are indexed again.
     #[must_use]
     pub fn updated(&self, before: &Image, after: &Image) -> Self {
-        let changed: HashSet<&str> =
-            changed_acls(before, after).map(|acl| acl.principal.as_str()).collect();
-        let kept = self.grants.iter().filter(|(principal, _)| !changed.contains(&***principal));
-        let kept = kept.map(|(principal, grants)| (Arc::clone(principal), Arc::clone(grants)));
-        let theirs = after.acls.values().filter(|acl| changed.contains(acl.principal.as_str()));
-        Self {
-            super_users: self.super_users.clone(),
-            allow_if_no_acl: self.allow_if_no_acl,
-            grants: kept.chain(grants(theirs)).collect(),
-            protected: protected(self.allow_if_no_acl, after),
+        let mut updated = self.clone();
+        let mut indexed = BTreeSet::new();
+        for acl in changed_acls(before, after) {
+            if let Some(entry) = Entry::of(acl)
+                && indexed.insert((acl.resources(), &acl.principal))
+            {
+                updated.index_pattern(acl, &entry, after);
+            }
+        }
+        updated
+    }
+
+    /// Takes what `image` says about the pattern and the principal of one ACL.
+    fn index_pattern(&mut self, acl: &AccessControlEntryRecord, entry: &Entry<'_>, image: &Image) {
+        let Entry { resource, pattern, name, .. } = *entry;
+        let principal = acl.principal.as_str();
+        let entries = |of| image.acls.with_pattern(acl.resources(), of).filter_map(Entry::of);
+        let mut grants = Vec::new();
+        entries(Some(principal)).for_each(|entry| note(&mut grants, &entry));
+        let grants = (!grants.is_empty()).then(|| Grants::from(grants));
+        let patterns = Arc::make_mut(self.grants.entry(principal.into()).or_default());
+        patterns[index(resource)].set(pattern, name, grants);
+        if patterns.iter().all(Names::is_empty) {
+            self.grants.remove(principal);
+        }
+        if self.allow_if_no_acl {
+            self.protected[index(resource)].set(pattern, name, entries(None).next().map(drop));
         }
     }
 
@@ -165,7 +185,7 @@ impl Authorizer {
         self.super_users.contains(principal)
     }
 
-    pub(crate) fn grants_of(&self, principal: &str) -> Option<&ByResource<Vec<Grant>>> {
+    pub(crate) fn grants_of(&self, principal: &str) -> Option<&ByResource<Grants>> {
         self.grants.get(principal).map(|grants| &**grants)
     }
 
@@ -174,27 +194,6 @@ impl Authorizer {
         let protected = &self.protected[index(resource)];
         self.allow_if_no_acl && protected.matching(name).next().is_none()
     }
-}
-
-/// Indexes ACLs by principal.
-fn grants<'a>(
-    acls: impl Iterator<Item = &'a Arc<AccessControlEntryRecord>>,
-) -> impl Iterator<Item = (Arc<str>, Arc<ByResource<Vec<Grant>>>)> {
-    let mut by_principal: HashMap<&str, Patterns<Vec<Grant>>> = HashMap::new();
-    for acl in acls {
-        let Some(entry) = Entry::of(acl) else { continue };
-        note(by_principal.entry(&acl.principal).or_default().at(&entry), &entry);
-    }
-    let indexed = by_principal.into_iter();
-    indexed.map(|(principal, patterns)| (Arc::from(principal), Arc::new(patterns.index())))
-}
-
-/// The patterns of all ACLs, if they matter.
-fn protected(allow_if_no_acl: bool, image: &Image) -> ByResource<()> {
-    let mut protected = Patterns::default();
-    let acls = image.acls.values().filter(|_| allow_if_no_acl);
-    acls.filter_map(|acl| Entry::of(acl)).for_each(|entry| *protected.at(&entry) = ());
-    protected.index()
 }
 
 /// The ACL of an image that denies this, for the log. It reads all ACLs.
@@ -266,29 +265,5 @@ impl<'a> Entry<'a> {
             permission: AclPermission::from_number(acl.permission_type)?,
             operations: Operations::named_by(AclOperation::from_number(acl.operation)?),
         })
-    }
-}
-
-/// Values by resource type and pattern, while the index is built.
-struct Patterns<T>([(HashMap<String, T>, BTreeMap<String, T>); 6]);
-
-impl<T> Default for Patterns<T> {
-    fn default() -> Self {
-        Self(core::array::from_fn(|_| (HashMap::new(), BTreeMap::new())))
-    }
-}
-
-impl<T: Default> Patterns<T> {
-    fn at(&mut self, entry: &Entry<'_>) -> &mut T {
-        let (literal, prefixes) = &mut self.0[index(entry.resource)];
-        let name = entry.name.to_owned();
-        match entry.pattern {
-            AclPattern::Literal => literal.entry(name).or_default(),
-            AclPattern::Prefixed => prefixes.entry(name).or_default(),
-        }
-    }
-
-    fn index(self) -> ByResource<T> {
-        self.0.map(|(literal, prefixes)| Names::new(literal, prefixes))
     }
 }

@@ -1,6 +1,6 @@
 //! What one client may do.
 
-use crate::authorizer::{Authorizer, ByResource, Grant, Operations, index};
+use crate::authorizer::{Authorizer, ByResource, Grant, Grants, Operations, index};
 use flowstone_types::{AclOperation, AclResource};
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ pub struct Client<'a> {
     pub(crate) authorizer: &'a Authorizer,
     pub(crate) super_user: bool,
     /// The ACLs for its principal, and those for `User:*`.
-    pub(crate) grants: [Option<&'a ByResource<Vec<Grant>>>; 2],
+    pub(crate) grants: [Option<&'a ByResource<Grants>>; 2],
     /// Its further principals.
     pub(crate) further: &'a [String],
     pub(crate) address: IpAddr,
@@ -56,7 +56,7 @@ impl<'a> Client<'a> {
     }
 
     /// The ACLs for all its principals.
-    fn all_grants(&self) -> impl Iterator<Item = &'a ByResource<Vec<Grant>>> {
+    fn all_grants(&self) -> impl Iterator<Item = &'a ByResource<Grants>> {
         let further = self.further.iter().filter_map(|of| self.authorizer.grants_of(of));
         self.grants.into_iter().flatten().chain(further)
     }
@@ -90,8 +90,8 @@ impl<'a> Client<'a> {
             return true;
         }
         let named = Operations::only(operation);
-        let allows = |grants: &Vec<Grant>| self.sum(grants.iter()).0.meets(named);
-        let denies = |grants: &Vec<Grant>| self.sum(grants.iter()).1.meets(named);
+        let allows = |grants: &Grants| self.sum(grants.iter()).0.meets(named);
+        let denies = |grants: &Grants| self.sum(grants.iter()).1.meets(named);
         let all = || self.all_grants().map(|grants| &grants[index(resource)]);
         if all().any(|names| names.every.as_ref().is_some_and(denies)) {
             return false;
@@ -113,7 +113,7 @@ impl<'a> Client<'a> {
     /// The operations that ACLs allow and deny.
     fn operations(&self, resource: AclResource, name: &str) -> (Operations, Operations) {
         let names = self.all_grants().map(|grants| &grants[index(resource)]);
-        self.sum(names.flat_map(|names| names.matching(name)).flatten())
+        self.sum(names.flat_map(|names| names.matching(name)).flat_map(|it| it.iter()))
     }
 
     fn sum<'g>(&self, grants: impl Iterator<Item = &'g Grant>) -> (Operations, Operations) {

@@ -1,42 +1,50 @@
 //! Finds the patterns that match a resource name: literal names, prefixes, and `*` for every name.
 //!
-//! A lookup costs a hash, a binary search, and a step for each prefix that matches or nearly does.
+//! A lookup costs one search among the literal names, and one for each prefix that matches or nearly does. A copy shares its
+//! maps with the original, so a change costs no pass over the other patterns.
 
-use std::collections::{BTreeMap, HashMap};
+use flowstone_metadata::OrdMap;
+use flowstone_types::AclPattern;
+use std::sync::Arc;
 
 /// The literal name that matches every name.
 pub const EVERY_NAME: &str = "*";
 
 /// Values by pattern.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Names<T> {
     /// The value of `*`.
     pub every: Option<T>,
-    literal: HashMap<String, T>,
-    /// Sorted by name.
-    prefixes: Vec<Prefix<T>>,
+    literal: OrdMap<Arc<str>, T>,
+    prefixes: OrdMap<Arc<str>, T>,
 }
 
-#[derive(Debug)]
-struct Prefix<T> {
-    name: String,
-    value: T,
-    /// The longest other prefix that this one starts with.
-    within: Option<usize>,
+impl<T> Default for Names<T> {
+    fn default() -> Self {
+        Self { every: None, literal: OrdMap::new(), prefixes: OrdMap::new() }
+    }
 }
 
-impl<T> Names<T> {
-    /// Builds it from the values of literal names and of prefixes.
-    pub fn new(mut literal: HashMap<String, T>, prefixes: BTreeMap<String, T>) -> Self {
-        let every = literal.remove(EVERY_NAME);
-        let mut sorted: Vec<Prefix<T>> = Vec::with_capacity(prefixes.len());
-        for (name, value) in prefixes {
-            // The one before starts with each prefix that this one starts with, or is one itself.
-            let before = sorted.len().checked_sub(1);
-            let within = chain(&sorted, before).find(|at| name.starts_with(&sorted[*at].name));
-            sorted.push(Prefix { name, value, within });
-        }
-        Self { every, literal, prefixes: sorted }
+impl<T: Clone> Names<T> {
+    /// Sets or removes the value of a pattern.
+    pub fn set(&mut self, pattern: AclPattern, name: &str, value: Option<T>) {
+        let values = match pattern {
+            AclPattern::Literal if name == EVERY_NAME => {
+                self.every = value;
+                return;
+            }
+            AclPattern::Literal => &mut self.literal,
+            AclPattern::Prefixed => &mut self.prefixes,
+        };
+        match value {
+            Some(value) => values.insert(name.into(), value),
+            None => values.remove(name),
+        };
+    }
+
+    /// Whether no pattern has a value.
+    pub fn is_empty(&self) -> bool {
+        self.every.is_none() && self.literal.is_empty() && self.prefixes.is_empty()
     }
 
     /// The values of all patterns that match `name`.
@@ -49,30 +57,33 @@ impl<T> Names<T> {
         self.literal.get(name)
     }
 
-    /// The values of all prefixes that `name` starts with.
+    /// The values of all prefixes that `name` starts with, longest first.
     pub fn prefixes_of<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a T> {
-        // Everything between a prefix of `name` and `name` starts with that prefix, so the last one up to `name`
-        // leads to all of them.
-        let behind = self.prefixes.partition_point(|prefix| prefix.name.as_str() <= name);
-        let name = name.as_bytes();
-        chain(&self.prefixes, behind.checked_sub(1))
-            .map(|at| &self.prefixes[at])
-            .filter(move |prefix| name.starts_with(prefix.name.as_bytes()))
-            .map(|prefix| &prefix.value)
+        // Each prefix that is still to come is a prefix of `rest`.
+        let mut rest = Some(name);
+        std::iter::from_fn(move || {
+            loop {
+                let name = rest?;
+                let (before, value) = self.prefixes.get_prev(name)?;
+                let common = name.bytes().zip(before.bytes()).take_while(|(a, b)| a == b).count();
+                let start = |len: usize| &name[..name.floor_char_boundary(len)];
+                if common == before.len() {
+                    rest = common.checked_sub(1).map(start);
+                    return Some(value);
+                }
+                // A longer prefix of the name would lie between `before` and the name.
+                rest = Some(start(common));
+            }
+        })
     }
 
     /// All literal names but `*`, with their values.
     pub fn literals(&self) -> impl Iterator<Item = (&str, &T)> {
-        self.literal.iter().map(|(name, value)| (name.as_str(), value))
+        self.literal.iter().map(|(name, value)| (&**name, value))
     }
 
     /// All prefixes, with their values.
     pub fn prefixes(&self) -> impl Iterator<Item = (&str, &T)> {
-        self.prefixes.iter().map(|prefix| (prefix.name.as_str(), &prefix.value))
+        self.prefixes.iter().map(|(name, value)| (&**name, value))
     }
-}
-
-/// `first`, and the prefixes that it is within, longest first.
-fn chain<T>(prefixes: &[Prefix<T>], first: Option<usize>) -> impl Iterator<Item = usize> {
-    std::iter::successors(first, |at| prefixes[*at].within)
 }

@@ -135,3 +135,15 @@ fn every_prefix_of_a_name_counts() {
     assert_eq!(may("orders-1234x"), [true, true, true, true]);
     assert_eq!(may("orders-1299999x"), [true, true, false, false]);
 }
+
+#[test]
+fn prefixes_may_differ_within_a_character() {
+    let acls = "2,zä,4,User:a,*,3,3;2,z,4,User:a,*,4,3;2,zää,4,User:a,*,6,3";
+    let authorizer = Authorizer::new(SuperUsers::default(), false, &image(acls));
+    let client = authorizer.client("User:a", [10, 0, 0, 1].into());
+    let may =
+        |name| [O::Read, O::Write, O::Delete].map(|it| client.may(it, R::Topic, name).allows());
+    assert_eq!(may("zö"), [false, true, false]);
+    assert_eq!(may("zäö"), [true, true, false]);
+    assert_eq!(may("zäää"), [true, true, true]);
+}
