@@ -59,6 +59,8 @@ pub(crate) async fn read_dir(path: &Path) -> io::Result<Vec<DirEntry>> {
             let entry = entry?;
             let Ok(name) = entry.file_name().into_string() else { continue };
             let status = match entry.metadata() {
+                // A link counts as its target, as for Kafka. One without a target stays in the list, so its use fails.
+                Ok(link) if link.is_symlink() => fs::metadata(entry.path()).unwrap_or(link),
                 Ok(status) => status,
                 // It was just removed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,

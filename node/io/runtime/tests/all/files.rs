@@ -195,6 +195,22 @@ fn names_are_made_moved_listed_and_removed() {
 }
 
 #[test]
+fn a_link_is_listed_as_its_target() {
+    on_one_shard(|| async {
+        let folder = Folder::new("links");
+        let links = folder.join("links");
+        fs::create_dir_all(&links).await.unwrap();
+        fs::write_atomic(&folder.join("file"), vec![0; 4497]).await.unwrap();
+        for (name, target) in [("a", "../file"), ("b", ".."), ("c", "gone")] {
+            std::os::unix::fs::symlink(target, links.join(name)).unwrap();
+        }
+        let list = fs::read_dir(&links).await.unwrap();
+        assert_eq!(list.iter().map(|it| it.is_dir).collect::<Vec<_>>(), [false, true, false]);
+        assert_eq!(list[0].len, 4497);
+    });
+}
+
+#[test]
 fn file_systems_are_known() {
     on_one_shard(|| async {
         let space = fs::space(Path::new(env!("CARGO_TARGET_TMPDIR"))).await.unwrap();
