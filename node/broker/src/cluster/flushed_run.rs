@@ -14,7 +14,7 @@ use flowstone_log::names;
 use flowstone_metadata::{ConfigResource, Delta, Image, Topic};
 use flowstone_runtime::{deadline, fs, now, spawn};
 use flowstone_shard::shard::Shard;
-use flowstone_types::Uuid;
+use flowstone_types::{Uuid, is_internal_topic};
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::io;
@@ -142,6 +142,17 @@ fn is_default_flushed(shard: &Shard, image: &Image) -> bool {
     shard.node.config.topic(None).durability == Durability::Flushed
         && !is_weak(image, &ConfigResource::all_brokers())
         && !is_weak(image, &ConfigResource::broker(shard.node.id))
+}
+
+/// Whether a topic of a user is flushed. Without such topics, whether a new one would be.
+pub fn has_flushed_topics(shard: &Shard, image: &Image) -> bool {
+    let is_default = shard.view.config().topic(None).durability == Durability::Flushed;
+    let is_flushed = |topic: &Arc<Topic>| {
+        let resource = ConfigResource::topic(&topic.name);
+        image.config(&resource, KEY).map_or(is_default, |_| !is_weak(image, &resource))
+    };
+    let mut topics = image.topics.iter().filter(|it| !is_internal_topic(&it.name)).peekable();
+    if topics.peek().is_some() { topics.any(is_flushed) } else { is_default }
 }
 
 fn weak_topics<'a>(image: &Image, topics: impl Iterator<Item = &'a Arc<Topic>>) -> BTreeSet<Uuid> {

@@ -225,11 +225,6 @@ impl Boot {
             dirs_for_new: node.dirs.len(),
             ..usual
         });
-        let has_partitions = self.config.roles.broker && node.data_shards.contains(&index);
-        if self.config.settings.memory_pretouch && has_partitions {
-            let store = store.clone();
-            spawn(async move { store.touch_memory().await });
-        }
         let mail = ShardMail::new(self.mailers.clone());
         let audit = self.audit.of_shard();
         let connected = Arc::clone(&self.connected);

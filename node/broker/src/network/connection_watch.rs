@@ -1,6 +1,7 @@
 //! Closes connections whose client is idle, unresponsive or gone, and takes memory that others need from slow transfers. Before
 //! that, it has the cache give up memory.
 
+use super::cache_memory::CacheMemory;
 use super::memory_watch::MemoryWatch;
 use crate::broker::Broker;
 use flowstone_base::life::Stage;
@@ -35,6 +36,7 @@ async fn park_on_demand(connections: &Connections) {
 async fn check(broker: &Broker) {
     let connections = &broker.connections;
     let mut memory = MemoryWatch::new(broker);
+    let mut cache = CacheMemory::default();
     let idle = broker.node.config.settings.connections_idle_ms_max;
     while broker.life.stage() < Stage::Stopping {
         let interval = if connections.memory.is_short() { SHORT_INTERVAL } else { INTERVAL };
@@ -44,6 +46,7 @@ async fn check(broker: &Broker) {
             memory.shrink_cache();
         }
         memory.rebalance();
+        cache.follow_topics(broker);
         memory.shrink_cache();
         let now = now();
         let idle_since = u64::try_from(idle).map(|ms| now.before(Duration::from_millis(ms)));

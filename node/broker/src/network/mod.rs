@@ -3,6 +3,7 @@
 //! node/shard has the request loop of a connection. `connection.rs` and `sasl.rs` do what it asks of the broker.
 
 pub mod address_limits;
+mod cache_memory;
 pub mod connected;
 pub mod connection;
 pub mod connection_watch;

@@ -64,7 +64,7 @@ pub use launch::{
 pub use mail::{Mailbox, Mailer, mailbox};
 pub use memory::{
     Buffer, Memory, PAGE_BYTES, SharedBuffer, buffers_grown, fit_buffers, memory, pinned_bytes,
-    set_memory_limit, set_zero_copy, shard_shares_max, touch_memory,
+    release_free_memory, set_memory_limit, set_zero_copy, shard_shares_max, touch_memory,
 };
 pub use net::{
     Connection, Detached, Listener, Sent, SocketOptions, Traffic, Unsent, connect, host_name,

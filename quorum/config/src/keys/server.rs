@@ -477,7 +477,7 @@ typed_keys! {
     "flowstone.memory.transactions.percent" memory_transactions_percent: f64 = "6.25", real(1.0, 59.0), ReadOnly,
         "Share of flowstone.memory.bytes for transactional ids. With flowstone.memory.groups.percent, it may be at most 60.";
     "flowstone.memory.pretouch" memory_pretouch: bool = "false", ANY, ReadOnly,
-        "Whether the memory of the cache is taken from the kernel at the start, and not when records first need it.";
+        "Whether the memory of the cache is taken from the kernel before records need it. That happens only while a topic is flushed.";
     "flowstone.io" io: IoMode = "auto", Range::OneOf(IoMode::NAMES), ReadOnly,
         "uring needs io_uring to start; epoll is as durable but slower; auto takes epoll, with a warning, where io_uring is refused.";
     "flowstone.zero.copy" zero_copy: bool = "true", ANY, ReadOnly,

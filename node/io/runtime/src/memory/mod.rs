@@ -59,6 +59,9 @@ const ADDRESSES_PER_SHARE: usize = 4;
 /// [`buffers_grown`] returns when buffers have taken one in this many bytes of the shard's share from the kernel.
 const GROWTH_SHARE: usize = 32;
 
+/// One call of [`release_free_memory`] releases at most this much, because the shard waits for the kernel.
+const RELEASED_BYTES_MAX: usize = 256 << 20;
+
 /// The limit for all shards together, if [`set_memory_limit`] was not called.
 const MEMORY_BYTES_DEFAULT: usize = 64 << 20;
 
@@ -160,6 +163,21 @@ pub fn fit_buffers(resident_max: usize) -> usize {
         }
         used
     })
+}
+
+/// Gives a part of this shard's free memory back to the kernel, if more than `kept` bytes are free and resident.
+pub fn release_free_memory(kept: usize) {
+    POOL.with_borrow_mut(|Pool { arena, cache, counters, .. }| {
+        let Some(arena) = arena else { return };
+        let in_cache = cache.as_ref().map_or(0, |it| it.chunks().pooled_pages() * PAGE_BYTES);
+        let excess = (in_cache + arena.pooled()).saturating_sub(kept).min(RELEASED_BYTES_MAX);
+        if excess >= HUGE_BYTES {
+            let of_cache = excess.min(in_cache);
+            cache.as_ref().inspect(|cache| cache.shrink(of_cache));
+            arena.shrink(excess - of_cache);
+            counters.pooled.store(arena.pooled() as i64, Relaxed);
+        }
+    });
 }
 
 /// Returns once this shard's buffers have taken much new memory since the last [`fit_buffers`]. Never returns in a simulation.

@@ -19,8 +19,9 @@ const OTHERS_MAX: usize = 64;
 const DIRECTORY_THREADS_MAX: usize = 64;
 /// Threads for the file operations of one lane, without io_uring.
 const FILE_THREADS_MAX: usize = 32;
-/// Threads for the writes to the page cache of one disk. A shard seldom needs more than one.
-const PAGE_CACHE_THREADS_MAX: usize = 256;
+/// Threads for the writes to the page cache of one disk. Each copies more than 1 GB a second. They are not pinned, so more
+/// of them would take the cores from the shards.
+const PAGE_CACHE_THREADS_MAX: usize = 4;
 /// For this long after a write to the page cache, the kernel's write-back may fill the device's queue.
 const WRITE_BACK_LASTS: Duration = Duration::from_mins(10);
 
