@@ -71,6 +71,7 @@ impl From<Rejected> for Refusal {
             Rejected::TooLarge { .. } | Rejected::InflatesTooFar { .. } => {
                 ErrorCode::MessageTooLarge
             }
+            Rejected::NoMemory => ErrorCode::NotEnoughReplicas,
             Rejected::LargerThanSegment { .. } => ErrorCode::RecordListTooLarge,
             Rejected::Codec(_) | Rejected::ZstdTooEarly => ErrorCode::UnsupportedCompressionType,
             Rejected::Records { timestamps: true, .. } => ErrorCode::InvalidTimestamp,
@@ -98,6 +99,7 @@ fn framing(error: &BatchError) -> ErrorCode {
         BatchError::Truncated { .. } | BatchError::Length(_) | BatchError::Magic(_) => {
             ErrorCode::CorruptMessage
         }
+        BatchError::NoMemory => ErrorCode::NotEnoughReplicas,
         BatchError::Codec(_)
         | BatchError::Malformed(_)
         | BatchError::Compression(..)

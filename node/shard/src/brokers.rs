@@ -1,11 +1,11 @@
 //! The brokers that clients are told of, each with its address on the listener that the client has used.
 
 use flowstone_base::node::{Endpoint, Node};
-use flowstone_controller::is_online;
+use flowstone_controller::is_online_among;
+use flowstone_metadata::records::RegisterBrokerRecord;
 use flowstone_metadata::{Image, Partition};
 use flowstone_types::{NodeId, Uuid};
 use flowstone_wire::ErrorCode;
-use std::collections::BTreeSet;
 
 /// A broker that clients can reach.
 pub struct Reachable {
@@ -44,23 +44,29 @@ pub fn alive(node: &Node, image: &Image, listener: &str, id: NodeId) -> Option<R
 /// The replicas of partitions, as the clients of one listener see them.
 pub struct Replicas<'a> {
     image: &'a Image,
-    /// The brokers that have this listener.
-    listening: BTreeSet<NodeId>,
+    /// The brokers that have this listener, sorted by id.
+    listening: Vec<(NodeId, &'a RegisterBrokerRecord)>,
 }
 
 impl<'a> Replicas<'a> {
     /// The replicas of an image, for clients of `listener`.
     pub fn new(image: &'a Image, listener: &str) -> Self {
-        let has_listener = |id: &NodeId| {
-            image.brokers[id].end_points.iter().any(|end_point| end_point.name == listener)
-        };
-        Self { image, listening: image.brokers.keys().copied().filter(has_listener).collect() }
+        let brokers = image.brokers.iter().map(|(id, broker)| (*id, &**broker));
+        let listening = brokers.filter(|it| it.1.end_points.iter().any(|at| at.name == listener));
+        Self { image, listening: listening.collect() }
+    }
+
+    #[inline]
+    fn listening(&self, id: NodeId) -> Option<&'a RegisterBrokerRecord> {
+        let at = self.listening.binary_search_by_key(&id, |(id, _)| *id).ok()?;
+        Some(self.listening[at].1)
     }
 
     /// The leader, or why these clients have none.
+    #[inline]
     pub fn leader(&self, partition: &Partition) -> Result<NodeId, ErrorCode> {
         let leader = partition.leader;
-        if self.listening.contains(&leader) {
+        if self.listening(leader).is_some() {
             Ok(leader)
         } else if self.image.brokers.contains_key(&leader) {
             Err(ErrorCode::ListenerNotFound)
@@ -74,9 +80,8 @@ impl<'a> Replicas<'a> {
         let replicas =
             partition.replicas.iter().copied().zip(partition.directories.iter().copied());
         let is_offline = |(node, directory): &(NodeId, Uuid)| {
-            !self.listening.contains(node)
-                || self.image.brokers[node].fenced
-                || !is_online(self.image, *node, *directory)
+            let broker = self.listening(*node);
+            broker.is_none_or(|it| it.fenced || !is_online_among(&it.log_dirs, *directory))
         };
         replicas.filter(is_offline).map(|(node, _)| node)
     }

@@ -15,4 +15,5 @@ pub mod shard;
 pub mod shard_calls;
 pub mod shard_mail;
 pub mod stages;
+mod time_slice;
 pub mod verification;

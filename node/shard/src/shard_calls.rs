@@ -2,14 +2,15 @@
 
 use crate::shard::Shard;
 use crate::shard_mail::{Answer, Job};
+use crate::time_slice::TimeSlice;
 use flowstone_base::refusal::Refusal;
 use flowstone_replicas::partition::Partition;
 use flowstone_runtime::local::oneshot;
 use flowstone_runtime::{deadline, spawn};
 use flowstone_types::PartitionId;
-use futures_lite::future::zip;
+use futures_lite::future::{poll_once, zip};
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::iter::once;
 use std::ops::Range;
 use std::pin::Pin;
@@ -22,8 +23,10 @@ type Sent<T> = ((usize, usize), PartitionId, T);
 /// The same on the shard that owns the partition.
 type Arrived<T> = ((usize, usize), Result<Rc<Partition>, Refusal>, T);
 
-/// Partitions of one request that a shard works on at once. Each has a task.
+/// Partitions of one request that a shard waits for at once. Each has a task.
 const TASKS_AT_ONCE: usize = 1000;
+/// The clock is read once for so many partitions, because most take less time than that.
+const PARTITIONS_PER_CLOCK: usize = 16;
 
 /// A shard passes work for all shards on to at most this many.
 const FAN_OUT: usize = 4;
@@ -71,7 +74,7 @@ fn find_all<T>(shard: &Shard, items: Vec<Sent<T>>) -> Vec<Arrived<T>> {
     items.into_iter().map(find).collect()
 }
 
-/// Runs `work` for partitions of this shard.
+/// Runs `work` for partitions of this shard. Only work that has to wait gets a task.
 async fn work_all<T, R, F>(
     items: Vec<Arrived<T>>,
     work: impl Fn(Rc<Partition>, T) -> F,
@@ -81,23 +84,35 @@ where
     F: Future<Output = Result<R, Refusal>> + 'static,
 {
     let mut done = Vec::with_capacity(items.len());
-    let mut items = items.into_iter().peekable();
-    while items.peek().is_some() {
-        let start = |(place, partition, item): Arrived<T>| {
-            let (sender, result) = oneshot();
-            match partition {
-                Ok(partition) => {
-                    let working = work(partition, item);
-                    spawn(async move { drop(sender.send(working.await)) });
-                }
-                Err(refusal) => drop(sender.send(Err(refusal))),
+    let mut waiting = VecDeque::new();
+    let mut slice = TimeSlice::default();
+    for (number, (place, partition, item)) in (1..).zip(items) {
+        let mut working = match partition {
+            Ok(partition) => Box::pin(work(partition, item)),
+            Err(refusal) => {
+                done.push((place, Err(refusal)));
+                continue;
             }
-            (place, result)
         };
-        let started: Vec<_> = items.by_ref().take(TASKS_AT_ONCE).map(start).collect();
-        for (place, result) in started {
-            done.push((place, result.await.expect("a task runs to its end")));
+        if let Some(result) = poll_once(&mut working).await {
+            done.push((place, result));
+        } else {
+            let (sender, result) = oneshot();
+            spawn(async move { drop(sender.send(working.await)) });
+            waiting
+                .push_back(async move { (place, result.await.expect("a task runs to its end")) });
         }
+        if waiting.len() == TASKS_AT_ONCE
+            && let Some(oldest) = waiting.pop_front()
+        {
+            done.push(oldest.await);
+        }
+        if number % PARTITIONS_PER_CLOCK == 0 {
+            slice.yield_if_over().await;
+        }
+    }
+    for result in waiting {
+        done.push(result.await);
     }
     done
 }

@@ -1,12 +1,34 @@
 //! Finds local records by their timestamps, for ListOffsets.
 
+use std::io;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
 use bytes::Bytes;
+use flowstone_batch::{BatchError, BatchHeader, Limits, each_time};
 use flowstone_log::Activity;
-use flowstone_runtime::offload;
+use flowstone_log::windows::{headers, within};
+use flowstone_runtime::{PAGE_BYTES, offload, yield_now};
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
-use crate::error::ReadError;
+use crate::error::{Action, ReadError, StorageError};
 use crate::log::Log;
+use crate::read::READ_BYTES_MAX;
+
+/// The searches of one shard on one disk. Each holds one read.
+pub(crate) const SEARCHES_AT_ONCE: usize = 32;
+
+/// A batch that decompresses to more is searched on another thread. gzip needs 0.4 ms for these bytes.
+const INFLATED_HERE_BYTES_MAX: usize = 256 << 10;
+
+/// The record that a search wants of a batch.
+#[derive(Clone, Copy)]
+enum Sought {
+    /// The first one at or after this time.
+    From(Timestamp),
+    /// The one with the largest timestamp.
+    Largest,
+}
 
 impl Log {
     /// The first record at or after `timestamp`: its offset, its timestamp, and the epoch of its
@@ -16,6 +38,7 @@ impl Log {
         timestamp: Timestamp,
         below: Offset,
     ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
+        let _turn = self.0.disk().searching.acquire().await;
         let _reading = self.0.tasks.begin(Activity::Read).await;
         self.despite_retention(async || self.find_timestamp(timestamp, below).await).await
     }
@@ -57,16 +80,20 @@ impl Log {
                 continue;
             }
             let mut at = times.floor(timestamp).max(start);
+            // The index usually leads to the batch before the wanted one. Where times do not grow, the way is longer.
+            let mut read_bytes = PAGE_BYTES;
             while at < below {
-                let found = self.read_on(at, below).await?;
-                if found.bytes == 0 {
+                let out = self.read_on_within(at, below, read_bytes).await?;
+                if out.bytes == 0 {
                     return Ok(None);
                 }
-                // Beside the shard: a batch may inflate to gigabytes.
-                match offload(move || record_at(&found.joined(), timestamp, start)).await {
-                    Some(Ok(hit)) => return Ok(Some(hit)),
-                    Some(Err(next)) => at = next,
-                    None => return Err(log.corrupt(located.base, 0, at)),
+                at = out.next;
+                if let Some(hit) = self.record_at(&out.parts, timestamp, start).await? {
+                    return Ok(Some(hit));
+                }
+                read_bytes = READ_BYTES_MAX.min(2 * read_bytes);
+                if read_bytes == READ_BYTES_MAX {
+                    yield_now().await;
                 }
             }
             return Ok(None);
@@ -78,6 +105,7 @@ impl Log {
         &self,
         below: Offset,
     ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
+        let _turn = self.0.disk().searching.acquire().await;
         let _reading = self.0.tasks.begin(Activity::Read).await;
         let look = async || match self.find_largest().await? {
             Some(largest) => self.find_timestamp(largest, below).await,
@@ -88,11 +116,12 @@ impl Log {
 
     /// That record's timestamp.
     pub async fn largest_timestamp(&self) -> Result<Option<Timestamp>, ReadError> {
+        let _turn = self.0.disk().searching.acquire().await;
         let _reading = self.0.tasks.begin(Activity::Read).await;
         self.despite_retention(async || self.find_largest().await).await
     }
 
-    /// A batch that is deleted, or that compaction has emptied, does not count, although it keeps its index entry.
+    /// A record that is deleted or compacted does not count, although its batch keeps its index entry.
     async fn find_largest(&self) -> Result<Option<Timestamp>, ReadError> {
         let mut from = Some(self.local_start());
         let mut segments = Vec::new();
@@ -106,82 +135,134 @@ impl Log {
         while let Some((last, before, located)) =
             segments.pop_if(|it| Some(it.0.timestamp) > largest)
         {
-            if !self.is_removed(last.offset).await? {
+            if !self.may_be_removed(last.offset).await? {
                 return Ok(Some(last.timestamp));
             }
             // No batch before an index entry is later than that entry.
-            let from = if self.is_removed(before).await? { located.base } else { before };
+            let from = if self.may_be_removed(before).await? { located.base } else { before };
             let mut at = from.max(self.local_start());
             let end = located.next.unwrap_or(self.log_end());
             while at < end {
                 let out = self.read_on(at, end).await?;
                 at = if out.bytes == 0 { end } else { out.next };
-                let bytes = out.joined();
-                let with_records = flowstone_batch::batches(&bytes)
-                    .map_while(Result::ok)
-                    .filter(|it| it.1.count > 0);
-                largest = largest.max(with_records.map(|it| it.1.max_timestamp).max());
+                largest = largest.max(self.largest_in(&out.parts, self.local_start()).await?);
+                yield_now().await;
             }
         }
         Ok(largest)
     }
 
-    async fn is_removed(&self, offset: Offset) -> Result<bool, ReadError> {
-        if offset < self.local_start() {
-            return Ok(true);
+    /// Whether the batch with this offset may have lost the record with its largest timestamp.
+    async fn may_be_removed(&self, offset: Offset) -> Result<bool, ReadError> {
+        let start = self.local_start();
+        if offset < start || offset >= self.log_end() {
+            return Ok(offset < start);
         }
-        Ok(offset < self.log_end() && self.read_on(offset, offset.plus(1)).await?.has_empty_batch)
+        let out = self.read_on_within(offset, self.log_end(), 0).await?;
+        let header = headers(&out.parts).next().map(|(_, header)| header);
+        Ok(header.is_some_and(|it| it.count == 0 || it.base_offset < start))
     }
-}
 
-/// Looks through whole batches for the first record at or after `timestamp` and not before `start`:
-/// the record, or the offset after the last batch; `None` where records do not decode.
-pub fn record_at(
-    batches: &Bytes,
-    timestamp: Timestamp,
-    start: Offset,
-) -> Option<Result<(Offset, Timestamp, LeaderEpoch), Offset>> {
-    let mut next = start;
-    for batch in flowstone_batch::batches(batches) {
-        let (position, header, bytes) = batch.ok()?;
-        next = header.last_offset().plus(1);
-        // Control records have their time and offset as all others, for Kafka too.
-        if header.max_timestamp < timestamp || next <= start {
-            continue;
-        }
-        let whole = batches.slice(position..position + bytes.len());
-        for record in flowstone_batch::records(&whole, &flowstone_batch::Limits::default()).ok()? {
-            let record = record.ok()?;
-            if record.timestamp >= timestamp && record.offset >= start {
-                return Some(Ok((record.offset, record.timestamp, header.leader_epoch)));
+    /// The first record at or after `timestamp` and not before `start`, among whole batches of this log.
+    pub async fn record_at(
+        &self,
+        parts: &[Bytes],
+        timestamp: Timestamp,
+        start: Offset,
+    ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
+        for (positions, header) in headers(parts) {
+            // Control records have their time and offset as all others, for Kafka too.
+            if has_records(&header, start) && header.max_timestamp >= timestamp {
+                let batch = batch_at(parts, positions);
+                let found = self.search(&header, batch, Sought::From(timestamp), start).await?;
+                if let Some((offset, time)) = found {
+                    return Ok(Some((offset, time, header.leader_epoch)));
+                }
+                yield_now().await;
             }
         }
+        Ok(None)
     }
-    Some(Err(next))
+
+    /// The largest timestamp of the records from `start` on, among whole batches of this log.
+    pub async fn largest_in(
+        &self,
+        parts: &[Bytes],
+        start: Offset,
+    ) -> Result<Option<Timestamp>, ReadError> {
+        let mut largest = None;
+        for (positions, header) in headers(parts).filter(|it| has_records(&it.1, start)) {
+            let time = if header.base_offset < start {
+                let batch = batch_at(parts, positions);
+                self.search(&header, batch, Sought::Largest, start).await?.map(|(_, time)| time)
+            } else {
+                Some(header.max_timestamp)
+            };
+            largest = largest.max(time);
+        }
+        Ok(largest)
+    }
+
+    /// Finds a record of one batch: on the shard if the batch is small, and otherwise on another thread.
+    async fn search(
+        &self,
+        header: &BatchHeader,
+        batch: Bytes,
+        sought: Sought,
+        start: Offset,
+    ) -> Result<Option<(Offset, Timestamp)>, ReadError> {
+        let here = Limits { batch_bytes_max: INFLATED_HERE_BYTES_MAX, ..Limits::default() };
+        let mut found = sought.find(&batch, start, &here);
+        if matches!(found, Err(BatchError::Bomb { .. })) {
+            let _turn = self.0.shard.inflating.acquire().await;
+            found = offload(move || sought.find(&batch, start, &Limits::default())).await;
+        }
+        match found {
+            Ok(found) => Ok(found),
+            Err(BatchError::NoMemory) => {
+                let source = Arc::new(io::ErrorKind::OutOfMemory.into());
+                let path = self.0.path().to_path_buf();
+                Err(StorageError::Exhausted { action: Action::Read, path, source }.into())
+            }
+            // Its checksum is right, so it is served. A consumer that begins with it misses no record.
+            Err(_) => Ok(Some((header.base_offset.max(start), header.max_timestamp))),
+        }
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ReadOut;
-    use flowstone_batch::BatchBuilder;
+impl Sought {
+    fn find(
+        self,
+        batch: &Bytes,
+        start: Offset,
+        limits: &Limits,
+    ) -> Result<Option<(Offset, Timestamp)>, BatchError> {
+        let mut largest: Option<(Offset, Timestamp)> = None;
+        let first = each_time(batch, limits, |offset, time| {
+            match self {
+                _ if offset < start => {}
+                Self::From(from) if time >= from => return ControlFlow::Break((offset, time)),
+                Self::Largest if largest.is_none_or(|it| time > it.1) => {
+                    largest = Some((offset, time));
+                }
+                Self::From(_) | Self::Largest => {}
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok(first.or(largest))
+    }
+}
 
-    #[test]
-    fn a_record_is_found_by_its_time_in_a_batch_that_spans_parts() {
-        let batch = |base: i64| {
-            let mut batch = BatchBuilder::new(Offset(base));
-            batch.push(Timestamp(base * 10), None, Some(b"first"), &[]);
-            batch.push(Timestamp(base * 10 + 10), None, Some(b"second"), &[]);
-            batch.build()
-        };
-        let bytes: Bytes = [batch(0), batch(2), batch(4)].concat().into();
-        for at in [1, batch(0).len() + 61, bytes.len() - 1] {
-            let out = ReadOut::of(vec![bytes.slice(..at), bytes.slice(at..)], Offset(6), 0);
-            assert_eq!(out.bytes, bytes.len());
-            let joined = out.joined();
-            let found = record_at(&joined, Timestamp(35), Offset(0)).unwrap().unwrap();
-            assert_eq!((found.0, found.1), (Offset(4), Timestamp(40)));
-            assert_eq!(record_at(&joined, Timestamp(51), Offset(0)), Some(Err(Offset(6))));
-        }
+/// Whether a batch may have records from `start` on.
+fn has_records(header: &BatchHeader, start: Offset) -> bool {
+    header.count > 0 && header.last_offset() >= start
+}
+
+/// The batch at these positions of the parts. It is copied if it spans several.
+fn batch_at(parts: &[Bytes], positions: Range<usize>) -> Bytes {
+    let slices = within(parts, positions).zip(parts).filter(|(slice, _)| !slice.is_empty());
+    match &slices.map(|(slice, part)| part.slice_ref(slice)).collect::<Vec<_>>()[..] {
+        [whole] => whole.clone(),
+        several => several.concat().into(),
     }
 }

@@ -36,6 +36,7 @@ pub struct Disk {
     pub deleting: Semaphore,
     pub reading: Semaphore,
     pub reading_ahead: Semaphore,
+    pub searching: Semaphore,
     /// The logs with a read that hangs.
     pub hanging_reads: RefCell<BTreeSet<u64>>,
     /// Held by the log that is copied here from another log directory.
@@ -82,6 +83,7 @@ impl Disk {
             deleting: Semaphore::new(AT_ONCE),
             reading: Semaphore::new(READS_AT_ONCE),
             reading_ahead: Semaphore::new(READS_AT_ONCE),
+            searching: Semaphore::new(crate::by_time::SEARCHES_AT_ONCE),
             hanging_reads: RefCell::default(),
             receiving: Semaphore::new(1),
             cleaning: Semaphore::new(1),

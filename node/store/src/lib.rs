@@ -73,7 +73,6 @@ mod watermark;
 mod write;
 mod write_back;
 
-pub use by_time::record_at;
 pub use cleaning::{Cleaner, CleanerSettings, CleanerStats, CleaningUsage, CompactionPause};
 pub use commit::CommitStats;
 pub use config::{LogSpec, StoreConfig, Whereabouts, segment_files};

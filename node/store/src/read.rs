@@ -191,7 +191,17 @@ impl Log {
     /// As `read`, for a task that already holds an `Activity` which blocks truncations. So this
     /// read needs no `Activity::Read` of its own.
     pub(crate) async fn read_on(&self, from: Offset, below: Offset) -> Result<ReadOut, ReadError> {
-        match self.glance(from, below, READ_BYTES_MAX, true)? {
+        self.read_on_within(from, below, READ_BYTES_MAX).await
+    }
+
+    /// The same for at most `bytes_max` bytes, but at least one batch.
+    pub(crate) async fn read_on_within(
+        &self,
+        from: Offset,
+        below: Offset,
+        bytes_max: usize,
+    ) -> Result<ReadOut, ReadError> {
+        match self.glance(from, below, bytes_max, true)? {
             Glance::Read(out) => Ok(out),
             Glance::Wanted(wanted) => self.read_stored(wanted).await,
         }

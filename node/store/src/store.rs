@@ -55,6 +55,8 @@ pub(crate) struct Shard {
     pub damaged: LogSet,
     /// The turn to search a segment for damage and overwrite it. It bounds the memory of repairs.
     pub mending: local::Semaphore,
+    /// The turn to search a large batch by time. It bounds the memory of zstd windows.
+    pub inflating: local::Semaphore,
     /// The turn to copy damaged segments again. Each copy counts on half of the free space.
     pub copying_again: local::Semaphore,
     /// Damaged places that were repaired.
@@ -122,6 +124,7 @@ impl Store {
             compacted: LogSet::default(),
             damaged: LogSet::default(),
             mending: local::Semaphore::new(1),
+            inflating: local::Semaphore::new(1),
             copying_again: local::Semaphore::new(1),
             repairs: Cell::new(0),
             to_open: RefCell::default(),

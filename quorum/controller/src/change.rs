@@ -337,10 +337,15 @@ pub const LOST_DIRECTORY: Uuid = Uuid(2);
 
 /// Whether the directory of a replica on this broker is online, as far as is known (Kafka's `DirectoryId.isOnline`).
 pub fn is_online(image: &Image, broker: NodeId, directory: Uuid) -> bool {
+    is_online_among(image.brokers.get(&broker).map_or(&[], |broker| &broker.log_dirs), directory)
+}
+
+/// The same for a broker that has registered the directories `online`.
+#[inline]
+pub fn is_online_among(online: &[Uuid], directory: Uuid) -> bool {
     if !is_known(directory) {
         return directory != LOST_DIRECTORY;
     }
-    let online = image.brokers.get(&broker).map_or(&[][..], |broker| &broker.log_dirs);
     // A broker without directories was registered before metadata.version 3.7-IV2 (KAFKA-16162).
     online.is_empty() || online.contains(&directory)
 }

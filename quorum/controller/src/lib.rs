@@ -55,7 +55,7 @@ pub use brokers::{
     BrokerRegistration, ControllerRegistration, activate, register_broker, register_controller,
     unfence_broker, unregister_controller,
 };
-pub use change::{LOST_DIRECTORY, is_online};
+pub use change::{LOST_DIRECTORY, is_online, is_online_among};
 pub use client_quotas::{
     CONTROLLER_MUTATION_RATE, QuotaAlteration, QuotaMatch, Quotas, alter_client_quotas,
     client_quota, describe_client_quotas, is_quota_key,

@@ -11,6 +11,7 @@ use flowstone_types::{Offset, Timestamp};
 use thiserror::Error;
 
 use crate::builder::finish;
+use crate::codecs::Codecs;
 use crate::compress::{Deflater, Limits};
 use crate::error::{BatchError, Malformed};
 use crate::header::{BatchHeader, Codec, HEADER_LEN, TimestampType, crc_of, stamp_time};
@@ -18,6 +19,7 @@ use crate::inflate::{self, Inflater, check_readable};
 use crate::inspect::{Inspection, Window};
 use crate::pieces::{Found, Pieces};
 use crate::record::RECORD_LEN_MIN;
+use crate::stored::Strictness;
 
 /// Who hands in a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -140,6 +142,9 @@ pub enum Rejected {
         /// Bytes that were allowed.
         limit: usize,
     },
+    /// NOT_ENOUGH_REPLICAS, which producers retry: the batch could not be checked.
+    #[error("{}", BatchError::NoMemory)]
+    NoMemory,
     /// UNSUPPORTED_COMPRESSION_TYPE: a codec number that means nothing.
     #[error("unknown compression codec {0}")]
     Codec(u8),
@@ -291,16 +296,19 @@ fn inflated_estimate(header: &BatchHeader, len: usize) -> usize {
 }
 
 /// As [`check`], for who must not be held up by it: `None` where more than about `bytes_max` would be inflated. The
-/// sizes above are guesses, and a hundred kilobytes may hold gigabytes.
+/// sizes above are guesses, and a hundred kilobytes may hold gigabytes. `codecs` is kept for the next call.
 pub fn check_within(
     records: &Bytes,
     rules: &Rules,
     now: Timestamp,
     bytes_max: usize,
+    codecs: &mut Codecs,
 ) -> Option<Result<Checked, Rejected>> {
     let batch_bytes_max = bytes_max.min(rules.limits.batch_bytes_max);
     let limits = Limits { batch_bytes_max, ..rules.limits };
-    match check(records.clone(), &Rules { limits, ..rules.clone() }, now) {
+    let checked = check_with(records.clone(), &Rules { limits, ..rules.clone() }, now, codecs);
+    codecs.trim();
+    match checked {
         Err(Rejected::InflatesTooFar { .. }) => None,
         checked => Some(checked),
     }
@@ -308,6 +316,15 @@ pub fn check_within(
 
 /// Checks what a producer sent for one partition against `rules`, at time `now`.
 pub fn check(records: Bytes, rules: &Rules, now: Timestamp) -> Result<Checked, Rejected> {
+    check_with(records, rules, now, &mut Codecs::default())
+}
+
+fn check_with(
+    records: Bytes,
+    rules: &Rules,
+    now: Timestamp,
+    codecs: &mut Codecs,
+) -> Result<Checked, Rejected> {
     let header = BatchHeader::parse(&records)?;
     if records.len() != header.total_len() {
         return Err(not_one_batch(records.len(), &header));
@@ -345,7 +362,7 @@ pub fn check(records: Bytes, rules: &Rules, now: Timestamp) -> Result<Checked, R
         inspection.piece(&records[HEADER_LEN..], header.count)?;
         inspection.end()?
     } else if target != codec || must_inflate(&header, rules, &window) {
-        inflated = Some(inspect_compressed(&mut inspection, &records, codec)?);
+        inflated = Some(inspect_compressed(&mut inspection, &records, codec, codecs)?);
         inspection.end()?
     } else {
         check_plausible_count(&header, codec, records.len() - HEADER_LEN)?;
@@ -362,7 +379,7 @@ pub fn check(records: Bytes, rules: &Rules, now: Timestamp) -> Result<Checked, R
         let attributes =
             header.attributes.with_timestamp_type(rules.timestamp_type).with_codec(target);
         let header = BatchHeader { attributes, max_timestamp, ..header };
-        finish(header, convert(&records, codec, inflated.as_ref(), target, rules)?)
+        finish(header, convert(&records, codec, inflated, target, rules, codecs)?)
     } else if header.max_timestamp != max_timestamp
         || header.attributes.timestamp_type() != rules.timestamp_type
     {
@@ -380,43 +397,51 @@ pub fn check(records: Bytes, rules: &Rules, now: Timestamp) -> Result<Checked, R
 }
 
 /// A compressed record array that was inflated.
-struct Inflated {
-    bytes: usize,
-    /// The array, unless it was too large to be held.
-    array: Option<Vec<u8>>,
+#[derive(Clone, Copy)]
+enum Inflated {
+    /// The output of the codecs has all of it.
+    Held,
+    /// It has this many bytes, and came in pieces.
+    Passed(usize),
 }
 
 fn inspect_compressed(
     inspection: &mut Inspection<'_>,
     records: &Bytes,
     codec: Codec,
+    codecs: &mut Codecs,
 ) -> Result<Inflated, Rejected> {
     let data = records.slice(HEADER_LEN..);
     check_readable(codec, &data).map_err(inflation)?;
     let count = inspection.header.count;
     let limits = &inspection.rules.limits;
-    let mut pieces = Pieces::new(codec, data, count, limits).map_err(inflation)?;
-    let mut inflated = Inflated { bytes: 0, array: None };
-    while let Some(found) = pieces.next_checked().map_err(inflation)? {
+    let mut pieces =
+        Pieces::new(codec, data, count, limits, Strictness::Produced).map_err(inflation)?;
+    codecs.output.clear();
+    let mut bytes = 0;
+    while let Some(found) = pieces.next_without_values(codecs).map_err(inflation)? {
         match found {
             Found::Piece(piece) => {
-                inspection.piece(&piece.bytes, piece.records)?;
-                inflated.bytes += piece.bytes.len();
-                inflated.array = piece.is_all.then_some(piece.bytes);
+                inspection.piece(piece.bytes, piece.records)?;
+                if bytes == 0 && pieces.has_ended() {
+                    return Ok(Inflated::Held);
+                }
+                bytes += piece.bytes.len();
             }
             Found::Long(record) => {
                 inspection.long_record(record)?;
-                inflated.bytes += record.bytes;
+                bytes += record.bytes;
             }
         }
     }
-    Ok(inflated)
+    Ok(Inflated::Passed(bytes))
 }
 
 /// Too much is refused as any batch that is too large: Kafka's Java producer splits it then.
 fn inflation(error: BatchError) -> Rejected {
     match error {
         BatchError::Bomb { limit } => Rejected::InflatesTooFar { limit },
+        BatchError::NoMemory => Rejected::NoMemory,
         BatchError::Malformed(malformed) => Invalid::from(malformed).into(),
         other => Invalid::Compression(other).into(),
     }
@@ -426,36 +451,55 @@ fn inflation(error: BatchError) -> Rejected {
 fn convert(
     records: &Bytes,
     codec: Codec,
-    inflated: Option<&Inflated>,
+    inflated: Option<Inflated>,
     target: Codec,
     rules: &Rules,
+    codecs: &mut Codecs,
 ) -> Result<Vec<u8>, Rejected> {
-    let sent = &records[HEADER_LEN..];
-    let bytes = inflated.map_or(sent.len(), |inflated| inflated.bytes);
-    if target == Codec::None {
-        fits_message(HEADER_LEN + bytes, rules)?;
-    }
     let level = match rules.compression {
         Compression::Fixed { level, .. } => level,
         Compression::Producer => None,
     };
-    let mut deflater = Deflater::new(target, level, Some(bytes), vec![0; HEADER_LEN]);
-    match inflated {
-        None => deflater.write(sent),
-        Some(Inflated { array: Some(array), .. }) => deflater.write(array),
-        Some(Inflated { array: None, .. }) => {
-            let data = records.slice(HEADER_LEN..);
-            let mut inflater = Inflater::new(codec, data, &rules.limits).map_err(inflation)?;
-            let mut buffer = Vec::new();
-            while inflater.read(&mut buffer).map_err(inflation)? {
-                let full = buffer.len() - buffer.len() % Deflater::PIECE_MULTIPLE;
-                deflater.write(&buffer[..full]);
-                buffer.drain(..full);
-                fits_message(deflater.len(), rules)?;
-            }
-            deflater.write(&buffer);
+    let begin = |bytes| {
+        if target == Codec::None {
+            fits_message(HEADER_LEN + bytes, rules)?;
         }
+        Ok::<_, Rejected>(Deflater::new(target, level, Some(bytes), vec![0; HEADER_LEN]))
+    };
+    let array = match inflated {
+        None => &records[HEADER_LEN..],
+        Some(Inflated::Held) => &codecs.output,
+        Some(Inflated::Passed(bytes)) => {
+            return convert_in_pieces(records, codec, begin(bytes)?, rules, codecs);
+        }
+    };
+    if target == Codec::Zstd {
+        return Ok([&[0; HEADER_LEN], &codecs.zstd_encoder.compress(array, level)[..]].concat());
     }
+    let mut deflater = begin(array.len())?;
+    deflater.write(array);
+    Ok(deflater.finish())
+}
+
+/// Inflates the record array once more, and passes it to `deflater`.
+fn convert_in_pieces(
+    records: &Bytes,
+    codec: Codec,
+    mut deflater: Deflater,
+    rules: &Rules,
+    codecs: &mut Codecs,
+) -> Result<Vec<u8>, Rejected> {
+    let data = records.slice(HEADER_LEN..);
+    let mut inflater =
+        Inflater::new(codec, data, &rules.limits, Strictness::Produced).map_err(inflation)?;
+    while inflater.read(codecs).map_err(inflation)? {
+        let output = &mut codecs.output;
+        let full = output.len() - output.len() % Deflater::PIECE_MULTIPLE;
+        deflater.write(&output[..full]);
+        output.remove_front(full);
+        fits_message(deflater.len(), rules)?;
+    }
+    deflater.write(&codecs.output);
     Ok(deflater.finish())
 }
 

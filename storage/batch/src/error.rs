@@ -36,6 +36,11 @@ pub enum BatchError {
         /// Bytes that were allowed.
         limit: usize,
     },
+    /// The decompressor got no memory for its window. The batch may be valid.
+    #[error(
+        "no memory to decompress a record batch; retry, or raise the process's limit of memory"
+    )]
+    NoMemory,
 }
 
 /// How a record array contradicts itself or its header.

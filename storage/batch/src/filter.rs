@@ -9,13 +9,15 @@ use bytes::Bytes;
 use flowstone_types::{Offset, Timestamp};
 
 use crate::builder::{BatchBuilder, field_len, finish, put_field};
+use crate::codecs::Codecs;
 use crate::compress::{Deflater, Limits};
 use crate::control::{ControlType, EndTxnMarker};
 use crate::error::{BatchError, Malformed};
-use crate::header::{BatchHeader, Codec, HEADER_LEN, TimestampType};
+use crate::header::{BatchHeader, Codec, HEADER_LEN};
 use crate::inflate::PIECE_BYTES;
 use crate::pieces::Pieces;
 use crate::record::RawRecord;
+use crate::stored::{self, Deltas, Strictness};
 use crate::varint::{Cursor, put_varint, put_varlong, varint_len, varlong_len};
 
 /// What compaction needs to know of a record.
@@ -36,7 +38,7 @@ pub fn each_key(
     mut visit: impl FnMut(Keyed<'_>),
 ) -> Result<(), BatchError> {
     let header = BatchHeader::parse(batch)?;
-    walk(&header, batch, limits, |record, _| visit(keyed(&header, record)))
+    walk(batch, limits, |record, _| visit(keyed(&header, record)))
 }
 
 /// The records of one batch that are to stay.
@@ -70,7 +72,7 @@ impl Selection {
             latest: Timestamp::NONE,
         };
         let mut index = 0;
-        walk(&header, batch, limits, |record, timestamp| {
+        walk(batch, limits, |record, timestamp| {
             if index % 64 == 0 {
                 selection.bits.push(0);
             }
@@ -123,7 +125,7 @@ impl Selection {
         }
         let mut array = Array::new(old.attributes.codec().map_err(BatchError::Codec)?);
         let mut index = 0;
-        walk(old, &self.batch, limits, |record, timestamp| {
+        walk(&self.batch, limits, |record, timestamp| {
             if self.bits[index / 64] & (1 << (index % 64)) != 0 {
                 array.push(record, horizon.map_or(record.timestamp_delta, |at| timestamp.0 - at.0));
             }
@@ -161,7 +163,7 @@ pub fn stand_in(header: &BatchHeader, from: Offset) -> Bytes {
 
 fn keyed<'a>(header: &BatchHeader, record: &RawRecord<'a>) -> Keyed<'a> {
     Keyed {
-        offset: Offset(header.base_offset.0.saturating_add(i64::from(record.offset_delta))),
+        offset: stored::offset_of(header, record.offset_delta),
         key: record.key,
         is_tombstone: record.key.is_some() && record.value.is_none(),
     }
@@ -170,50 +172,33 @@ fn keyed<'a>(header: &BatchHeader, record: &RawRecord<'a>) -> Keyed<'a> {
 /// Calls `visit` with each record and its timestamp. Unlike [`crate::records`], it shares no memory, so a record costs no
 /// reference count.
 fn walk(
-    header: &BatchHeader,
     batch: &Bytes,
     limits: &Limits,
     mut visit: impl FnMut(&RawRecord<'_>, Timestamp),
 ) -> Result<(), BatchError> {
-    let BatchHeader { count, last_offset_delta, .. } = *header;
-    if batch.len() < header.total_len() {
-        return Err(BatchError::Truncated { bytes: batch.len(), needed: header.total_len() });
-    }
-    if count < 0 || last_offset_delta < 0 {
-        return Err(Malformed::Count { count, last_offset_delta }.into());
-    }
-    let mut index = 0;
-    let mut previous = -1;
+    let (header, array) = stored::open(batch)?;
+    let count = header.count;
+    let mut deltas = Deltas::FIRST;
     let mut piece = |bytes: &[u8], records: i32| {
         let mut cursor = Cursor::new(bytes);
         for _ in 0..records {
-            let record = RawRecord::read(&mut cursor, index)?;
-            if record.offset_delta <= previous || record.offset_delta > last_offset_delta {
-                return Err(Malformed::OffsetDelta(index, record.offset_delta));
-            }
-            let timestamp = match header.attributes.timestamp_type() {
-                TimestampType::LogAppendTime => Some(header.max_timestamp.0),
-                TimestampType::CreateTime => {
-                    header.base_timestamp.0.checked_add(record.timestamp_delta)
-                }
-            };
-            visit(&record, Timestamp(timestamp.ok_or(Malformed::Timestamp)?));
-            index += 1;
-            previous = record.offset_delta;
+            let mut record = RawRecord::read(&mut cursor, deltas.index, Strictness::Stored)?;
+            record.offset_delta = deltas.next(&header, record.offset_delta)?;
+            visit(&record, stored::timestamp_of(&header, record.timestamp_delta));
         }
         match cursor.rest().len() {
             0 => Ok(()),
             bytes => Err(Malformed::TrailingBytes(bytes)),
         }
     };
-    let array = batch.slice(HEADER_LEN..header.total_len());
     match header.attributes.codec().map_err(BatchError::Codec)? {
         _ if count == 0 => {}
         Codec::None => piece(&array, count)?,
         codec => {
-            let mut pieces = Pieces::new(codec, array, count, limits)?;
-            while let Some(next) = pieces.next()? {
-                piece(&next.bytes, next.records)?;
+            let codecs = &mut Codecs::default();
+            let mut pieces = Pieces::new(codec, array, count, limits, Strictness::Stored)?;
+            while let Some(next) = pieces.next(codecs)? {
+                piece(next.bytes, next.records)?;
             }
         }
     }

@@ -4,51 +4,65 @@
 //! grows with what a decompressor really produced, never with what a frame declares; and what
 //! [`check_readable`] accepts, Kafka's Java consumer can read.
 
-use alloc::vec::Vec;
-// The decoder of gzip reads from `std::io` traits.
-extern crate std;
-
-use self::std::io::{Cursor, Read};
-
 use bytes::Bytes;
-use flate2::bufread::MultiGzDecoder;
+use flate2::{Decompress, FlushDecompress, Status};
 use zstd::zstd_safe::{
     DCtx, InBuffer, OutBuffer, find_frame_compressed_size, get_frame_content_size,
 };
 
+use crate::codecs::{Codecs, Output};
 use crate::compress::{Limits, SNAPPY_RATIO_MAX, XERIAL_HEADER, XERIAL_NAME_LEN};
 use crate::error::BatchError;
 use crate::header::Codec;
 use crate::lz4;
+use crate::stored::Strictness;
 
-/// Bytes that one call of [`Inflater::read`] makes, about. LZ4 and snappy go by blocks.
+/// Bytes that one call of [`Inflater::read`] makes at most, about. LZ4 and snappy go by blocks.
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
 /// A zstd frame that fits these bytes is inflated by one call, without a window of its own to copy from.
 const WHOLE_BYTES_MAX: usize = 4 << 20;
-/// What a buffer has room for at first, however little arrived.
-const FIRST_BYTES: usize = 64 << 10;
+/// A size that a zstd frame declares is believed up to these bytes, however little arrived.
+const BELIEVED_BYTES: usize = 64 << 10;
+/// The first room for a decoder has this many bytes for each compressed byte.
+pub(crate) const USUAL_RATIO: usize = 8;
+/// If the room was too small for a whole block or frame, the next attempt gets this multiple of it.
+pub(crate) const ROOM_GROWTH: usize = 4;
 
 /// A compressed record array on its way out.
 pub(crate) struct Inflater {
     decoder: Decoder,
     limits: Limits,
+    strictness: Strictness,
     made: usize,
 }
 
 enum Decoder {
-    Gzip(MultiGzDecoder<Cursor<Bytes>>),
+    Gzip { member: Decompress, rest: Bytes },
     Snappy { rest: Bytes, framed: bool },
     Lz4(lz4::Frame),
     ZstdWhole { data: Bytes, bytes_max: usize },
     Zstd { context: DCtx<'static>, data: Bytes, at: usize },
 }
 
+/// How far a decoder has come.
+pub(crate) enum Progress {
+    More,
+    End,
+    /// The array has ended with this fault, which Kafka's readers ignore.
+    FlawedEnd(BatchError),
+}
+
 impl Inflater {
     /// Begins to inflate `data`; `codec` is not `None`.
-    pub(crate) fn new(codec: Codec, data: Bytes, limits: &Limits) -> Result<Self, BatchError> {
+    pub(crate) fn new(
+        codec: Codec,
+        data: Bytes,
+        limits: &Limits,
+        strictness: Strictness,
+    ) -> Result<Self, BatchError> {
         let decoder = match codec {
             Codec::None => unreachable!("an uncompressed array is read where it lies"),
-            Codec::Gzip => Decoder::Gzip(MultiGzDecoder::new(Cursor::new(data))),
+            Codec::Gzip => Decoder::Gzip { member: gzip_member(), rest: data },
             Codec::Snappy => Decoder::Snappy {
                 framed: data.starts_with(&XERIAL_HEADER[..XERIAL_NAME_LEN]),
                 rest: data,
@@ -63,40 +77,89 @@ impl Inflater {
                 Decoder::ZstdWhole { data, bytes_max: bytes_max.min(limits.batch_bytes_max) }
             }
         };
-        Ok(Self { decoder, limits: *limits, made: 0 })
+        Ok(Self { decoder, limits: *limits, strictness, made: 0 })
     }
 
-    /// Appends the next bytes to `out`. Returns whether there may be more.
-    pub(crate) fn read(&mut self, out: &mut Vec<u8>) -> Result<bool, BatchError> {
+    /// Appends the next bytes to the output of `codecs`. Returns whether there may be more.
+    pub(crate) fn read(&mut self, codecs: &mut Codecs) -> Result<bool, BatchError> {
+        let limit = self.limits.batch_bytes_max;
+        // One byte beyond the limit shows that the array exceeds it.
+        let piece_bytes = PIECE_BYTES.min((limit - self.made).saturating_add(1));
+        let out = &mut codecs.output;
         let before = out.len();
-        let more = match &mut self.decoder {
-            Decoder::Gzip(decoder) => {
-                let piece = decoder.by_ref().take(PIECE_BYTES as u64).read_to_end(out);
-                piece.map_err(|_| {
-                    BatchError::Compression(Codec::Gzip, "not a gzip stream, or cut")
-                })? == PIECE_BYTES
+        let progress = match &mut self.decoder {
+            Decoder::Gzip { member, rest } => {
+                let wanted = rest.len().saturating_mul(USUAL_RATIO).max(self.made).max(1);
+                let (made, progress) = gunzip(member, rest, out.room(wanted, piece_bytes))?;
+                out.advance(made);
+                progress
             }
             Decoder::Snappy { rest, framed } => {
-                unsnappy(rest, *framed, self.limits.record_bytes_max, out)?
+                unsnappy(rest, *framed, self.limits.record_bytes_max.min(limit), out)?
             }
             Decoder::Lz4(frame) => frame.read(out)?,
             Decoder::ZstdWhole { data, bytes_max } => {
-                if !unzstd_whole(data, *bytes_max, out)? {
-                    let context = DCtx::create();
-                    let data = data.clone();
-                    self.decoder = Decoder::Zstd { context, data, at: 0 };
-                    return self.read(out);
+                let context = codecs.zstd_decoder.get_or_insert_with(DCtx::create);
+                if unzstd_whole(context, data, *bytes_max, out)? {
+                    Progress::End
+                } else if *bytes_max == limit {
+                    return Err(BatchError::Bomb { limit });
+                } else {
+                    // This context is not kept, because it gets a window.
+                    self.decoder =
+                        Decoder::Zstd { context: DCtx::create(), data: data.clone(), at: 0 };
+                    Progress::More
                 }
-                false
             }
-            Decoder::Zstd { context, data, at } => unzstd_piece(context, data, at, out)?,
+            Decoder::Zstd { context, data, at } => {
+                let room = out.room(piece_bytes, piece_bytes);
+                let (made, progress) = unzstd_piece(context, data, at, room)?;
+                out.advance(made);
+                progress
+            }
         };
         self.made += out.len() - before;
-        if self.made > self.limits.batch_bytes_max {
-            return Err(BatchError::Bomb { limit: self.limits.batch_bytes_max });
+        match (progress, self.strictness) {
+            _ if self.made > limit => Err(BatchError::Bomb { limit }),
+            (Progress::More, _) => Ok(true),
+            (Progress::End, _) | (Progress::FlawedEnd(_), Strictness::Stored) => Ok(false),
+            (Progress::FlawedEnd(fault), Strictness::Produced) => Err(fault),
         }
-        Ok(more)
     }
+}
+
+const GZIP_BAD: BatchError = BatchError::Compression(Codec::Gzip, "not a gzip stream, or cut");
+/// The first bytes of a member: the magic number, and the method deflate (RFC 1952).
+const GZIP_START: [u8; 3] = [0x1f, 0x8b, 8];
+
+fn gzip_member() -> Decompress {
+    const WINDOW_BITS: u8 = 15;
+    Decompress::new_gzip(WINDOW_BITS)
+}
+
+/// Fills `room`, or inflates up to the end of a member. Returns the bytes that it has made.
+fn gunzip(
+    member: &mut Decompress,
+    rest: &mut Bytes,
+    room: &mut [u8],
+) -> Result<(usize, Progress), BatchError> {
+    let taken_before = member.total_in();
+    let made_before = member.total_out();
+    // `Finish` saves the copy into the window if the member ends in this call.
+    let status = member.decompress(rest, room, FlushDecompress::Finish).map_err(|_| GZIP_BAD)?;
+    *rest = rest.slice((member.total_in() - taken_before) as usize..);
+    let made = (member.total_out() - made_before) as usize;
+    let progress = match status {
+        Status::StreamEnd if rest.is_empty() => Progress::End,
+        Status::StreamEnd if rest.starts_with(&GZIP_START) => {
+            *member = gzip_member();
+            Progress::More
+        }
+        Status::StreamEnd => Progress::FlawedEnd(GZIP_BAD),
+        Status::Ok | Status::BufError if made == room.len() => Progress::More,
+        Status::Ok | Status::BufError => return Err(GZIP_BAD),
+    };
+    Ok((made, progress))
 }
 
 const SNAPPY_CUT: BatchError = BatchError::Compression(Codec::Snappy, "the framing is cut");
@@ -107,11 +170,11 @@ fn unsnappy(
     rest: &mut Bytes,
     framed: bool,
     block_bytes_max: usize,
-    out: &mut Vec<u8>,
-) -> Result<bool, BatchError> {
+    out: &mut Output,
+) -> Result<Progress, BatchError> {
     if !framed {
         unsnappy_block(rest, block_bytes_max, out)?;
-        return Ok(false);
+        return Ok(Progress::End);
     }
     // Streams may follow each other, each with its header.
     while rest.starts_with(&XERIAL_HEADER[..XERIAL_NAME_LEN]) {
@@ -121,18 +184,20 @@ fn unsnappy(
         *rest = rest.slice(XERIAL_HEADER.len()..);
     }
     if rest.is_empty() {
-        return Ok(false);
+        return Ok(Progress::End);
     }
-    let (len, after) = rest.split_first_chunk().ok_or(SNAPPY_CUT)?;
+    let Some((len, after)) = rest.split_first_chunk() else {
+        return Ok(Progress::FlawedEnd(SNAPPY_CUT));
+    };
     // CVE-2023-34455: the length is only a claim. Negative ones are above any length here.
     let len = u32::from_be_bytes(*len) as usize;
     let (block, after) = after.split_at_checked(len).ok_or(SNAPPY_CUT)?;
     unsnappy_block(block, block_bytes_max, out)?;
     *rest = rest.slice_ref(after);
-    Ok(true)
+    Ok(Progress::More)
 }
 
-fn unsnappy_block(block: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> Result<(), BatchError> {
+fn unsnappy_block(block: &[u8], bytes_max: usize, out: &mut Output) -> Result<(), BatchError> {
     let len = snap::raw::decompress_len(block).map_err(|_| SNAPPY_BAD)?;
     if len > block.len().saturating_mul(SNAPPY_RATIO_MAX) {
         return Err(SNAPPY_BAD); // No block of this size makes that much.
@@ -140,9 +205,8 @@ fn unsnappy_block(block: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> Result<(
     if len > bytes_max {
         return Err(BatchError::Bomb { limit: bytes_max });
     }
-    let start = out.len();
-    out.resize(start + len, 0);
-    snap::raw::Decoder::new().decompress(block, &mut out[start..]).map_err(|_| SNAPPY_BAD)?;
+    let made = snap::raw::Decoder::new().decompress(block, out.room(len, len));
+    out.advance(made.map_err(|_| SNAPPY_BAD)?);
     Ok(())
 }
 
@@ -196,55 +260,62 @@ fn zstd_window_bytes(mut data: &[u8]) -> Result<u64, BatchError> {
 
 /// All at once into a buffer that grows until it fits, while it is small: a streaming decoder copies all
 /// that it makes. Returns whether it fitted.
-fn unzstd_whole(data: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> Result<bool, BatchError> {
-    /// `ZSTD_error_dstSize_tooSmall`, which zstd promises not to renumber.
-    const TOO_SMALL: usize = 70;
+fn unzstd_whole(
+    context: &mut DCtx<'static>,
+    data: &[u8],
+    bytes_max: usize,
+    out: &mut Output,
+) -> Result<bool, BatchError> {
     assert!(out.is_empty(), "a whole array comes first");
     let declared = get_frame_content_size(data).map_err(|_| ZSTD_BAD)?;
     let declared = declared.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-    let first = declared.unwrap_or(data.len().saturating_mul(8));
+    let first = declared.unwrap_or(data.len().saturating_mul(USUAL_RATIO));
     // A declared size beyond what arrived times a fair ratio has to be earned step by step too.
-    let fair = data.len().saturating_mul(32).max(FIRST_BYTES);
-    let mut room = first.clamp(1, fair).min(bytes_max);
-    let mut context = DCtx::create();
+    let fair = data.len().saturating_mul(USUAL_RATIO * ROOM_GROWTH).max(BELIEVED_BYTES);
+    let mut wanted = first.clamp(1, fair);
     loop {
-        *out = Vec::new(); // Not both at once, and nothing to copy.
-        out.reserve_exact(room);
-        match context.decompress(out, data) {
-            Ok(_) => return Ok(true),
-            Err(code) if code.wrapping_neg() == TOO_SMALL && room < bytes_max => {
-                room = room.saturating_mul(4).min(bytes_max);
+        let room = out.room(wanted, bytes_max);
+        match context.decompress(room, data) {
+            Ok(made) => {
+                out.advance(made);
+                return Ok(true);
             }
-            Err(code) if code.wrapping_neg() == TOO_SMALL => {
-                *out = Vec::new();
-                return Ok(false);
-            }
-            Err(_) => return Err(ZSTD_BAD),
+            Err(code) if code.wrapping_neg() != ZSTD_TOO_SMALL => return Err(zstd_error(code)),
+            Err(_) if room.len() == bytes_max => return Ok(false),
+            Err(_) => wanted = room.len().saturating_mul(ROOM_GROWTH),
         }
     }
 }
 
+/// Fills `room`, or inflates up to the end of `data`. Returns the bytes that it has made.
 fn unzstd_piece(
     context: &mut DCtx<'static>,
     data: &[u8],
     at: &mut usize,
-    out: &mut Vec<u8>,
-) -> Result<bool, BatchError> {
-    out.reserve(PIECE_BYTES);
-    let start = out.len();
+    room: &mut [u8],
+) -> Result<(usize, Progress), BatchError> {
     let mut input = InBuffer { src: data, pos: *at };
-    let mut output = OutBuffer::around_pos(out, start);
+    let mut output = OutBuffer::around(room);
     loop {
-        let left = context.decompress_stream(&mut output, &mut input).map_err(|_| ZSTD_BAD)?;
+        let left = context.decompress_stream(&mut output, &mut input).map_err(zstd_error)?;
         *at = input.pos;
         if input.pos == data.len() && left == 0 {
-            return Ok(false);
+            return Ok((output.pos(), Progress::End));
         }
         if output.pos() == output.capacity() {
-            return Ok(true);
+            return Ok((output.pos(), Progress::More));
         }
         if input.pos == data.len() {
             return Err(ZSTD_BAD); // It wants more, and there is no more.
         }
     }
+}
+
+/// `ZSTD_error_memory_allocation`. zstd promises not to renumber the codes below 100.
+const ZSTD_NO_MEMORY: usize = 64;
+/// `ZSTD_error_dstSize_tooSmall`.
+const ZSTD_TOO_SMALL: usize = 70;
+
+const fn zstd_error(code: usize) -> BatchError {
+    if code.wrapping_neg() == ZSTD_NO_MEMORY { BatchError::NoMemory } else { ZSTD_BAD }
 }

@@ -11,6 +11,7 @@ use crate::error::Malformed;
 use crate::header::{BatchHeader, TimestampType};
 use crate::long::LongRecord;
 use crate::record::{RawRecord, Survey, survey};
+use crate::stored::Strictness;
 use crate::varint::Cursor;
 
 /// The timestamps that a record may have, both ends included. Everything where the broker's clock
@@ -103,7 +104,8 @@ impl<'a> Inspection<'a> {
     fn note_errors(&mut self, bytes: &[u8], end: i32) -> Result<(), Rejected> {
         let mut cursor = Cursor::new(bytes);
         for index in self.index..end {
-            let record = RawRecord::read(&mut cursor, index).map_err(Invalid::from)?;
+            let record =
+                RawRecord::read(&mut cursor, index, Strictness::Produced).map_err(Invalid::from)?;
             let timestamp = self.header.base_timestamp.0.wrapping_add(record.timestamp_delta);
             self.note_error(index, timestamp, record.key.is_some());
         }

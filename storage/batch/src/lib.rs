@@ -7,6 +7,7 @@ extern crate alloc;
 
 mod builder;
 mod check;
+mod codecs;
 mod compress;
 mod control;
 mod error;
@@ -20,6 +21,8 @@ mod mirrored;
 mod pieces;
 mod record;
 mod rewrite;
+mod stored;
+mod times;
 mod varint;
 
 pub use builder::BatchBuilder;
@@ -27,6 +30,7 @@ pub use check::{
     Checked, Compression, Invalid, Origin, RECORD_ERRORS_MAX, RecordError, RecordFault, Rejected,
     Rules, check, check_within, conversion_bytes, inflated_bytes, window_bytes,
 };
+pub use codecs::Codecs;
 pub use compress::Limits;
 pub use control::{ControlType, EndTxnMarker};
 pub use error::{BatchError, Malformed};
@@ -38,3 +42,4 @@ pub use header::{
 pub use mirrored::{check_mirrored, gap_batch, with_producer};
 pub use record::{Headers, Record, Records, records};
 pub use rewrite::Rewriter;
+pub use times::each_time;

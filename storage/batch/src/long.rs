@@ -1,12 +1,12 @@
 //! Checks a record that is longer than a piece, without holding its key, value or headers.
 //!
-//! Separate because only the check of a produce can skip them, as Kafka's `skipKeyValueIterator` does:
+//! Separate because only the check of a produce and a search by time can skip them, as Kafka's `skipKeyValueIterator` does:
 //! 3 KB of zstd may hold a record of 100 MiB. The rules are those of `RawRecord::read`.
 
-use alloc::vec::Vec;
-
+use crate::codecs::Codecs;
 use crate::error::{BatchError, Malformed};
 use crate::inflate::Inflater;
+use crate::stored::Strictness;
 use crate::varint::{Cursor, ReadError};
 
 /// What a check asks of a record.
@@ -22,14 +22,15 @@ pub(crate) struct LongRecord {
 /// Bytes of the longest number.
 const NUMBER_BYTES_MAX: usize = 10;
 
-/// Inflates and passes the record at the front of `buffer`, and leaves there what follows it. `index` is for
+/// Inflates and passes the record at the front of the output, and leaves there what follows it. `index` is for
 /// the errors only.
 pub(crate) fn pass(
     inflater: &mut Option<Inflater>,
-    buffer: &mut Vec<u8>,
+    codecs: &mut Codecs,
     index: i32,
+    strictness: Strictness,
 ) -> Result<LongRecord, BatchError> {
-    let mut walk = Walk { inflater, buffer, at: 0, left: NUMBER_BYTES_MAX, index };
+    let mut walk = Walk { inflater, codecs, at: 0, left: NUMBER_BYTES_MAX, index, strictness };
     let len = walk.number(Cursor::varint)?;
     let len = usize::try_from(len).map_err(|_| Malformed::NegativeLength(index))?;
     let bytes = walk.at + len;
@@ -53,18 +54,19 @@ pub(crate) fn pass(
         return Err(Malformed::Slack(index).into());
     }
     let passed = walk.at;
-    buffer.drain(..passed);
+    codecs.output.remove_front(passed);
     Ok(LongRecord { bytes, timestamp_delta, offset_delta, has_key })
 }
 
 struct Walk<'a> {
     inflater: &'a mut Option<Inflater>,
-    buffer: &'a mut Vec<u8>,
-    /// Bytes of the buffer that were passed.
+    codecs: &'a mut Codecs,
+    /// Bytes of the output that were passed.
     at: usize,
     /// Bytes of the record that were not.
     left: usize,
     index: i32,
+    strictness: Strictness,
 }
 
 impl Walk<'_> {
@@ -72,8 +74,8 @@ impl Walk<'_> {
         &'b mut self,
         read: impl FnOnce(&mut Cursor<'b>) -> Result<T, ReadError>,
     ) -> Result<T, BatchError> {
-        while self.buffer.len() - self.at < NUMBER_BYTES_MAX && self.inflate()? {}
-        let rest = &self.buffer[self.at..];
+        while self.codecs.output.len() - self.at < NUMBER_BYTES_MAX && self.inflate()? {}
+        let rest = &self.codecs.output[self.at..];
         let rest = &rest[..rest.len().min(self.left)];
         let mut cursor = Cursor::new(rest);
         let number = read(&mut cursor).map_err(|error| match error {
@@ -90,12 +92,13 @@ impl Walk<'_> {
     fn field(&mut self) -> Result<bool, BatchError> {
         let len = match self.number(Cursor::varint)? {
             -1 => return Ok(false),
+            ..0 if self.strictness == Strictness::Stored => return Ok(false),
             len => usize::try_from(len).map_err(|_| Malformed::NegativeLength(self.index))?,
         };
         self.left = self.left.checked_sub(len).ok_or(Malformed::Overrun(self.index))?;
         let mut ahead = len;
         loop {
-            let here = ahead.min(self.buffer.len() - self.at);
+            let here = ahead.min(self.codecs.output.len() - self.at);
             self.at += here;
             ahead -= here;
             if ahead == 0 {
@@ -110,9 +113,9 @@ impl Walk<'_> {
     /// Puts the next bytes in the place of those that were passed. Returns whether there may be any.
     fn inflate(&mut self) -> Result<bool, BatchError> {
         let Some(inflater) = self.inflater else { return Ok(false) };
-        self.buffer.drain(..self.at);
+        self.codecs.output.remove_front(self.at);
         self.at = 0;
-        if !inflater.read(self.buffer)? {
+        if !inflater.read(self.codecs)? {
             *self.inflater = None;
         }
         Ok(true)

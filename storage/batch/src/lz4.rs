@@ -8,12 +8,13 @@ use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::hash::Hasher;
-use lz4_flex::block::{decompress_into, decompress_into_with_dict};
+use lz4_flex::block::{DecompressError, decompress_into, decompress_into_with_dict};
 use twox_hash::XxHash32;
 
+use crate::codecs::Output;
 use crate::error::BatchError;
 use crate::header::Codec;
-use crate::inflate::PIECE_BYTES;
+use crate::inflate::{Progress, ROOM_GROWTH, USUAL_RATIO};
 
 const MAGIC: u32 = 0x184D_2204;
 pub(crate) const BLOCK_BYTES: usize = 64 << 10; // What the Java client writes.
@@ -37,9 +38,6 @@ pub(crate) struct Frame {
     block_bytes_max: usize,
     content_size: Option<u64>,
     content: XxHash32,
-    /// What each block that is still to come will make.
-    blocks: vec::IntoIter<usize>,
-    bytes_left: usize,
     made: u64,
     /// The end of what was made, where blocks are linked.
     window: Vec<u8>,
@@ -79,23 +77,19 @@ impl Frame {
         if checksum != (XxHash32::oneshot(0, descriptor) >> 8) as u8 {
             return Err(bad("the frame descriptor's checksum"));
         }
-        let blocks = bytes_made(rest, flags);
-        let bytes_left = blocks.iter().fold(0_usize, |total, made| total.saturating_add(*made));
         Ok(Self {
             rest: data.slice_ref(rest),
             flags,
             block_bytes_max,
             content_size,
             content: XxHash32::with_seed(0),
-            blocks: blocks.into_iter(),
-            bytes_left,
             made: 0,
             window: Vec::new(),
         })
     }
 
-    /// Appends what the next block makes. Returns whether there may be more.
-    pub(crate) fn read(&mut self, out: &mut Vec<u8>) -> Result<bool, BatchError> {
+    /// Appends what the next block makes.
+    pub(crate) fn read(&mut self, out: &mut Output) -> Result<Progress, BatchError> {
         let mut rest = &self.rest[..];
         let word = take_u32(&mut rest)?;
         let len = (word & !UNCOMPRESSED) as usize;
@@ -109,29 +103,14 @@ impl Frame {
         if self.flags & BLOCK_CHECKSUM != 0 && take_u32(&mut rest)? != XxHash32::oneshot(0, block) {
             return Err(bad("a block's checksum"));
         }
-        let made = self.blocks.next().ok_or(CUT)?;
-        if made > self.block_bytes_max {
-            return Err(bad("a block above the frame's block size"));
-        }
         let start = out.len();
-        if out.capacity() - start < made {
-            // What came so far was as it said: the rest may have its room, once.
-            out.reserve_exact(self.bytes_left.min(PIECE_BYTES).max(made));
-        }
-        if word & UNCOMPRESSED != 0 {
-            out.extend_from_slice(block);
+        let made = if word & UNCOMPRESSED == 0 {
+            self.decompress(block, out)?
         } else {
-            out.resize(start + made, 0);
-            let target = &mut out[start..];
-            let bytes = if self.flags & INDEPENDENT == 0 {
-                decompress_into_with_dict(block, target, &self.window)
-            } else {
-                decompress_into(block, target)
-            };
-            if bytes.ok() != Some(made) {
-                return Err(bad("a block"));
-            }
-        }
+            out.room(len, len).copy_from_slice(block);
+            len
+        };
+        out.advance(made);
         if self.flags & INDEPENDENT == 0 {
             self.window.extend_from_slice(&out[start + made.saturating_sub(WINDOW_BYTES)..]);
             self.window.drain(..self.window.len().saturating_sub(WINDOW_BYTES));
@@ -139,66 +118,46 @@ impl Frame {
         if self.flags & CONTENT_CHECKSUM != 0 {
             self.content.write(&out[start..]);
         }
-        self.bytes_left -= made;
         self.made += made as u64;
         self.rest = self.rest.slice_ref(rest);
-        Ok(true)
+        Ok(Progress::More)
     }
 
-    fn end(&self, mut rest: &[u8]) -> Result<bool, BatchError> {
-        if self.content_size.is_some_and(|size| size != self.made) {
-            return Err(bad("the content size"));
-        }
-        if self.flags & CONTENT_CHECKSUM != 0 && take_u32(&mut rest)? != self.content.finish_32() {
-            return Err(bad("the content's checksum"));
-        }
-        if rest.is_empty() { Ok(false) } else { Err(bad("bytes after the frame")) }
-    }
-}
-
-/// Bytes that each block of a frame will make, found by their lengths alone; of what is damaged, some number, and
-/// up to where it is cut.
-fn bytes_made(mut rest: &[u8], flags: u8) -> Vec<usize> {
-    let mut blocks = Vec::new();
-    while let Ok(word) = take_u32(&mut rest)
-        && word != 0
-        && let Some((block, after)) = rest.split_at_checked((word & !UNCOMPRESSED) as usize)
-    {
-        blocks.push(if word & UNCOMPRESSED == 0 { block_bytes_made(block) } else { block.len() });
-        rest = after.get(if flags & BLOCK_CHECKSUM == 0 { 0 } else { 4 }..).unwrap_or_default();
-    }
-    blocks
-}
-
-/// Bytes that a compressed block will make: its literals, and its matches of four and more.
-fn block_bytes_made(mut block: &[u8]) -> usize {
-    const MATCH_MIN: usize = 4;
-    let mut total = 0_usize;
-    while let Some((token, rest)) = block.split_first() {
-        block = rest;
-        let literals = length(token >> 4, &mut block);
-        total = total.saturating_add(literals);
-        // The last sequence has literals only.
-        let Some(after) = block.get(literals..).and_then(|rest| rest.get(2..)) else { break };
-        block = after;
-        total = total.saturating_add(length(token & 15, &mut block) + MATCH_MIN);
-    }
-    total
-}
-
-/// A length: four bits, and where all of them are set, bytes that are added up to the first below 255.
-fn length(bits: u8, block: &mut &[u8]) -> usize {
-    let mut length = usize::from(bits);
-    if bits == 15 {
-        while let Some((byte, rest)) = block.split_first() {
-            *block = rest;
-            length += usize::from(*byte);
-            if *byte < 255 {
-                break;
+    /// Decodes a block into the room of `out`, which grows until it fits. Returns the bytes that it has made.
+    fn decompress(&self, block: &[u8], out: &mut Output) -> Result<usize, BatchError> {
+        let mut wanted = block.len() * USUAL_RATIO;
+        loop {
+            let room = out.room(wanted, self.block_bytes_max);
+            let made = if self.flags & INDEPENDENT == 0 {
+                decompress_into_with_dict(block, room, &self.window)
+            } else {
+                decompress_into(block, room)
+            };
+            match made {
+                Ok(made) => return Ok(made),
+                Err(DecompressError::OutputTooSmall { .. })
+                    if room.len() < self.block_bytes_max =>
+                {
+                    wanted = room.len() * ROOM_GROWTH;
+                }
+                Err(_) => return Err(bad("a block")),
             }
         }
     }
-    length
+
+    fn end(&self, mut rest: &[u8]) -> Result<Progress, BatchError> {
+        let has_checksum = self.flags & CONTENT_CHECKSUM != 0;
+        let fault = if has_checksum && take_u32(&mut rest)? != self.content.finish_32() {
+            "the content's checksum"
+        } else if self.content_size.is_some_and(|size| size != self.made) {
+            "the content size"
+        } else if !rest.is_empty() {
+            "bytes after the frame"
+        } else {
+            return Ok(Progress::End);
+        };
+        Ok(Progress::FlawedEnd(bad(fault)))
+    }
 }
 
 /// Begins a frame as the Java client writes it: independent blocks of 64 KiB, no checksums but the

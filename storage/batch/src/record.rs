@@ -12,10 +12,12 @@ use core::fmt;
 use core::ops::Range;
 use flowstone_types::{Offset, Timestamp};
 
+use crate::codecs::Codecs;
 use crate::compress::Limits;
 use crate::error::{BatchError, Malformed};
-use crate::header::{BatchHeader, Codec, HEADER_LEN, TimestampType};
+use crate::header::{BatchHeader, Codec};
 use crate::pieces::Pieces;
+use crate::stored::{self, Deltas, Strictness};
 use crate::varint::{Cursor, ReadError};
 
 /// Fewest bytes a record can have: its length, attributes, two deltas, two lengths, header count.
@@ -58,8 +60,8 @@ impl Headers {
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         let mut cursor = Cursor::new(&self.bytes);
         (0..self.count).map_while(move |_| {
-            let key = field(&mut cursor).ok()??;
-            Some((key, field(&mut cursor).ok()?))
+            let key = field(&mut cursor, Strictness::Stored).ok()??;
+            Some((key, field(&mut cursor, Strictness::Stored).ok()?))
         })
     }
 }
@@ -89,8 +91,12 @@ impl From<ReadError> for Fault {
 impl<'a> RawRecord<'a> {
     /// Reads and proves the record at the cursor; `index` is for the error only.
     #[inline(always)]
-    pub(crate) fn read(cursor: &mut Cursor<'a>, index: i32) -> Result<Self, Malformed> {
-        Self::read_fields(cursor).map_err(|fault| match fault {
+    pub(crate) fn read(
+        cursor: &mut Cursor<'a>,
+        index: i32,
+        strictness: Strictness,
+    ) -> Result<Self, Malformed> {
+        Self::read_fields(cursor, strictness).map_err(|fault| match fault {
             Fault::Read(ReadError::End) => Malformed::Overrun(index),
             Fault::Read(ReadError::TooLong) => Malformed::Varint(index),
             Fault::NegativeLength => Malformed::NegativeLength(index),
@@ -99,22 +105,22 @@ impl<'a> RawRecord<'a> {
     }
 
     #[inline(always)]
-    fn read_fields(cursor: &mut Cursor<'a>) -> Result<Self, Fault> {
+    fn read_fields(cursor: &mut Cursor<'a>, strictness: Strictness) -> Result<Self, Fault> {
         let len = usize::try_from(cursor.varint()?).map_err(|_| Fault::NegativeLength)?;
         let mut body = Cursor::new(cursor.take(len)?);
         body.byte()?; // Attributes: none are defined.
         let timestamp_delta = body.varlong()?;
         let offset_delta = body.varint()?;
-        let key = field(&mut body)?;
-        let value = field(&mut body)?;
+        let key = field(&mut body, strictness)?;
+        let value = field(&mut body, strictness)?;
         let header_count = body.varint()?;
         let headers = body.rest();
         if header_count < 0 {
             return Err(Fault::NegativeLength);
         }
         for _ in 0..header_count {
-            field(&mut body)?.ok_or(Fault::NegativeLength)?; // A header's key is never null.
-            field(&mut body)?;
+            field(&mut body, strictness)?.ok_or(Fault::NegativeLength)?; // A header's key is never null.
+            field(&mut body, strictness)?;
         }
         if !body.rest().is_empty() {
             return Err(Fault::Slack);
@@ -123,16 +129,14 @@ impl<'a> RawRecord<'a> {
     }
 }
 
-/// Bytes behind their length, or null (-1). Kafka takes any negative length for null; nobody
-/// writes another, so here it is a lie.
+/// Bytes behind their length, or null (-1). Kafka takes any negative length for null, so a log may hold another.
 #[inline(always)]
-fn field<'a>(cursor: &mut Cursor<'a>) -> Result<Option<&'a [u8]>, Fault> {
-    match cursor.varint()? {
-        -1 => Ok(None),
-        len => match usize::try_from(len) {
-            Ok(len) => Ok(Some(cursor.take(len)?)),
-            Err(_) => Err(Fault::NegativeLength),
-        },
+fn field<'a>(cursor: &mut Cursor<'a>, strictness: Strictness) -> Result<Option<&'a [u8]>, Fault> {
+    let len = cursor.varint()?;
+    match usize::try_from(len) {
+        Ok(len) => Ok(Some(cursor.take(len)?)),
+        Err(_) if len == -1 || strictness == Strictness::Stored => Ok(None),
+        Err(_) => Err(Fault::NegativeLength),
     }
 }
 
@@ -156,7 +160,7 @@ pub(crate) fn survey(
     let mut delta_max = i64::MIN;
     let mut keyless = false;
     for index in indexes {
-        let record = RawRecord::read(&mut cursor, index)?;
+        let record = RawRecord::read(&mut cursor, index, Strictness::Produced)?;
         if record.offset_delta != index {
             return Err(Malformed::OffsetDelta(index, record.offset_delta));
         }
@@ -177,28 +181,16 @@ pub(crate) fn survey(
 /// A compressed one is inflated within `limits`, and piece by piece where it is large; an uncompressed one
 /// is read where it lies.
 pub fn records(batch: &Bytes, limits: &Limits) -> Result<Records, BatchError> {
-    let header = BatchHeader::parse(batch)?;
-    if batch.len() < header.total_len() {
-        return Err(BatchError::Truncated { bytes: batch.len(), needed: header.total_len() });
-    }
-    if header.count < 0 || header.last_offset_delta < 0 {
-        let BatchHeader { count, last_offset_delta, .. } = header;
-        return Err(Malformed::Count { count, last_offset_delta }.into());
-    }
-    let array = batch.slice(HEADER_LEN..header.total_len());
-    let mut records = Records {
-        header,
-        array,
-        array_end: header.count,
-        pieces: None,
-        index: 0,
-        last_offset_delta: -1,
-    };
+    let (header, array) = stored::open(batch)?;
+    let mut records =
+        Records { header, array, array_end: header.count, pieces: None, deltas: Deltas::FIRST };
     match header.attributes.codec().map_err(BatchError::Codec)? {
         _ if header.count == 0 => records.array = Bytes::new(), // Emptied by compaction.
         Codec::None => {}
         codec => {
-            records.pieces = Some(Pieces::new(codec, records.array, header.count, limits)?);
+            let pieces =
+                Pieces::new(codec, records.array, header.count, limits, Strictness::Stored)?;
+            records.pieces = Some((pieces, Codecs::default()));
             records.array = Bytes::new();
             records.array_end = 0;
             records.next_piece()?;
@@ -212,27 +204,26 @@ pub struct Records {
     header: BatchHeader,
     array: Bytes,   // What is still to be read of the records before `array_end`.
     array_end: i32, // The index at which the next piece begins.
-    pieces: Option<Pieces>,
-    index: i32,
-    last_offset_delta: i32,
+    pieces: Option<(Pieces, Codecs)>,
+    deltas: Deltas,
 }
 
 impl fmt::Debug for Records {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Records")
             .field("header", &self.header)
-            .field("index", &self.index)
+            .field("index", &self.deltas.index)
             .finish_non_exhaustive()
     }
 }
 
 impl Records {
     fn next_piece(&mut self) -> Result<(), BatchError> {
-        let Some(pieces) = &mut self.pieces else { return Ok(()) };
-        match pieces.next()? {
+        let Some((pieces, codecs)) = &mut self.pieces else { return Ok(()) };
+        match pieces.next_owned(codecs)? {
             None => self.pieces = None,
             Some(piece) => {
-                self.array = piece.bytes.into();
+                self.array = piece.bytes;
                 self.array_end += piece.records;
             }
         }
@@ -240,29 +231,15 @@ impl Records {
     }
 
     fn read(&mut self) -> Result<Record, BatchError> {
-        if self.index == self.array_end {
+        if self.deltas.index == self.array_end {
             self.next_piece()?;
         }
         let mut cursor = Cursor::new(&self.array);
-        let raw = RawRecord::read(&mut cursor, self.index)?;
-        let header = &self.header;
-        // Compaction leaves gaps, never disorder.
-        if raw.offset_delta <= self.last_offset_delta || raw.offset_delta > header.last_offset_delta
-        {
-            return Err(Malformed::OffsetDelta(self.index, raw.offset_delta).into());
-        }
-        let offset = header.base_offset.0.checked_add(i64::from(raw.offset_delta));
-        let offset = Offset(offset.ok_or(Malformed::OffsetDelta(self.index, raw.offset_delta))?);
-        let timestamp = match header.attributes.timestamp_type() {
-            TimestampType::LogAppendTime => header.max_timestamp,
-            TimestampType::CreateTime => Timestamp(
-                header
-                    .base_timestamp
-                    .0
-                    .checked_add(raw.timestamp_delta)
-                    .ok_or(Malformed::Timestamp)?,
-            ),
-        };
+        let raw = RawRecord::read(&mut cursor, self.deltas.index, Strictness::Stored)?;
+        let delta = self.deltas.next(&self.header, raw.offset_delta)?;
+        let offset = self.header.base_offset.0.checked_add(i64::from(delta));
+        let offset = Offset(offset.ok_or(Malformed::OffsetDelta(self.deltas.index - 1, delta))?);
+        let timestamp = stored::timestamp_of(&self.header, raw.timestamp_delta);
         let share = |slice: &[u8]| self.array.slice_ref(slice);
         let record = Record {
             offset,
@@ -271,9 +248,8 @@ impl Records {
             value: raw.value.map(share),
             headers: Headers { bytes: share(raw.headers), count: raw.header_count },
         };
-        self.last_offset_delta = raw.offset_delta;
         self.array = self.array.slice_ref(cursor.rest());
-        if self.index + 1 == self.header.count {
+        if self.deltas.index == self.header.count {
             if self.array.is_empty() {
                 self.next_piece()?;
             }
@@ -289,11 +265,13 @@ impl Iterator for Records {
     type Item = Result<Record, BatchError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.index >= self.header.count {
+        if self.deltas.index >= self.header.count {
             return None;
         }
         let record = self.read();
-        self.index = if record.is_ok() { self.index + 1 } else { self.header.count };
+        if record.is_err() {
+            self.deltas.index = self.header.count;
+        }
         Some(record)
     }
 }

@@ -46,7 +46,7 @@ impl Rewriter {
             header_count += 1;
         }
         let timestamp_delta = match self.old.attributes.timestamp_type() {
-            TimestampType::CreateTime => old.timestamp.0 - self.old.base_timestamp.0,
+            TimestampType::CreateTime => old.timestamp.0.wrapping_sub(self.old.base_timestamp.0),
             TimestampType::LogAppendTime => 0,
         };
         let offset_delta = (old.offset.0 - self.old.base_offset.0) as i32;

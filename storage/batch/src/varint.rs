@@ -66,7 +66,13 @@ impl<'a> Cursor<'a> {
                 self.rest = rest;
                 Ok(u64::from(low & 0x7f) | u64::from(high) << 7)
             }
-            _ => self.unsigned_long(max),
+            _ => {
+                // On a copy: a reference to this cursor would keep it out of the registers in the caller's loop.
+                let mut copy = *self;
+                let value = copy.unsigned_long(max);
+                *self = copy;
+                value
+            }
         }
     }
 

@@ -75,6 +75,12 @@ impl Handler for DescribeAclsRequest {
 
     fn questions(_: &Self, _: &mut Questions<'_>) {}
 
+    fn response_bytes(request: &Self, Call { shard, .. }: Call<'_>) -> usize {
+        const ACL_BYTES: usize = 64;
+        let is_of_all = request.resource_name_filter.is_none();
+        if is_of_all { shard.view.image().acls.len() * ACL_BYTES } else { 0 }
+    }
+
     fn errors(response: &DescribeAclsResponse) -> impl Iterator<Item = i16> {
         once(response.error_code)
     }

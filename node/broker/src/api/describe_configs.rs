@@ -47,6 +47,12 @@ impl Handler for DescribeConfigsRequest {
         }
     }
 
+    fn response_bytes(request: &Self, _: Call<'_>) -> usize {
+        /// About the bytes of all configs of a topic, without their documentation.
+        const RESOURCE_BYTES: usize = 2 << 10;
+        request.resources.len() * RESOURCE_BYTES
+    }
+
     fn errors(response: &DescribeConfigsResponse) -> impl Iterator<Item = i16> {
         response.results.iter().map(|resource| resource.error_code)
     }

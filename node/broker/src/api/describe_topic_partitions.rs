@@ -1,7 +1,7 @@
 //! DescribeTopicPartitions (key 75, KIP-966): topics and their partitions, in pages.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use super::metadata::{broker_id, why_unknown};
+use super::metadata::{broker_id, first_topics_bytes, why_unknown};
 use flowstone_access::Question;
 use flowstone_metadata::{Image, Partition, Topic};
 use flowstone_security::permissions::Permissions;
@@ -55,6 +55,14 @@ impl Handler for DescribeTopicPartitionsRequest {
                 ask.extend(describe.each_operation());
             }
         }
+    }
+
+    fn response_bytes(request: &Self, Call { shard, .. }: Call<'_>) -> usize {
+        let image = shard.view.image();
+        if request.topics.is_empty() {
+            return first_topics_bytes(image.topics.iter());
+        }
+        first_topics_bytes(request.topics.iter().filter_map(|it| image.topics.named(&it.name)))
     }
 
     fn errors(response: &DescribeTopicPartitionsResponse) -> impl Iterator<Item = i16> {

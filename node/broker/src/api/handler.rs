@@ -74,6 +74,12 @@ pub trait Handler: ApiRequest {
     /// All error codes in a response, for the metrics. The code 0 may be among them.
     fn errors(response: &Self::Response) -> impl Iterator<Item = i16>;
 
+    /// About the bytes of the response, if a small request can ask for many. A large response waits for its memory before it
+    /// is built, and then counts with its real size. So the estimate may stop counting once it is large.
+    fn response_bytes(_: &Self, _: Call<'_>) -> usize {
+        0
+    }
+
     /// Whether the changes that this client makes go to the audit log.
     fn is_audited(_: Call<'_>) -> bool {
         true

@@ -10,13 +10,15 @@ use flowstone_replicas::fetch::tiered::{
 };
 use flowstone_replicas::partition::{Partition, known_epoch};
 use flowstone_runtime::{deadline, now};
-use flowstone_types::{AclOperation, AclResource, Instant, LeaderEpoch, Offset, Timestamp, Uuid};
+use flowstone_types::{
+    AclOperation, AclResource, Instant, LeaderEpoch, Offset, PartitionId, Timestamp, Uuid,
+};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use flowstone_wire::messages::{ListOffsetsRequest, ListOffsetsResponse};
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -77,7 +79,9 @@ impl Respond for ListOffsetsRequest {
         request: Self,
         Call { shard, client, permissions, .. }: Call<'_>,
     ) -> ListOffsetsResponse {
-        let mut seen = HashSet::new();
+        let image = shard.view.image();
+        // For each topic, which of its partitions the request has named.
+        let mut seen: BTreeMap<Uuid, Vec<bool>> = BTreeMap::new();
         let replica = request.replica_id.0;
         let isolation = (replica == CONSUMER).then(|| isolation(request.isolation_level));
         let timeout_ms = match request.timeout_ms {
@@ -89,16 +93,18 @@ impl Respond for ListOffsetsRequest {
         let topics = request.topics.into_iter().map(|topic| {
             let allowed =
                 permissions.check(AclOperation::Describe, AclResource::Topic, &topic.name);
+            let mut known = image.topics.named(&topic.name).map(|known| {
+                let unseen = || vec![false; known.partition_count()];
+                (known.id, seen.entry(known.id).or_insert_with(unseen))
+            });
             let items = topic.partitions.iter().map(|partition| {
                 let index = partition.partition_index;
                 let asked =
                     allowed.clone().and_then(|()| check(client.version, partition.timestamp));
                 let id = asked.and_then(|()| {
-                    if seen.insert((topic.name.clone(), index)) {
-                        shard.view.resolve(&topic.name, Uuid::ZERO, index)
-                    } else {
-                        Err(ErrorCode::InvalidRequest.into()) // The request names this partition twice.
-                    }
+                    let (topic, seen) = known.as_mut().ok_or(ErrorCode::UnknownTopicOrPartition)?;
+                    note_partition(seen, index)?;
+                    Ok(PartitionId { topic: *topic, index })
                 });
                 let question = Question {
                     timestamp: partition.timestamp,
@@ -145,6 +151,13 @@ impl Handler for ListOffsetsRequest {
     }
 }
 
+/// Notes that the request names a partition. Fails if the topic lacks it, or if the request has named it before.
+fn note_partition(seen: &mut [bool], index: i32) -> Result<(), ErrorCode> {
+    let is_seen = usize::try_from(index).ok().and_then(|index| seen.get_mut(index));
+    let is_seen = is_seen.ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    if std::mem::replace(is_seen, true) { Err(ErrorCode::InvalidRequest) } else { Ok(()) }
+}
+
 fn check(version: i16, timestamp: i64) -> Result<(), Refusal> {
     let since = SPECIAL_SINCE.iter().find(|(time, _)| *time == timestamp).map(|(_, since)| *since);
     match since {
@@ -168,13 +181,15 @@ async fn find(partition: Rc<Partition>, question: Question) -> Result<Found, Ref
     // A new leader may not yet know what is committed. That is asked before the search, which ends at `end`.
     let latest = question.isolation.map_or(Ok(end), |it| partition.latest_offset(known, it));
     let found = match question.timestamp {
-        LATEST => return Ok(Found { epoch: partition.leader_epoch(), ..at(latest?) }),
+        LATEST => {
+            return Ok(Found { offset: latest?.0, timestamp: -1, epoch: partition.leader_epoch() });
+        }
         EARLIEST => return Ok(at(log.log_start())),
         EARLIEST_LOCAL => return Ok(at(log.local_start())),
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
             return Ok(Box::pin(tiered_offset(&partition, question)).await.map_or(nothing, at));
         }
-        _ => search(&partition, question, end).await?,
+        _ => Box::pin(search(&partition, question, end)).await?,
     };
     match found {
         Some(found) => Ok(found.into()),
@@ -202,12 +217,12 @@ async fn search(
     question: Question,
     end: Offset,
 ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, Refusal> {
-    let found = Box::pin(async {
+    let found = async {
         match question.timestamp {
             MAX_TIMESTAMP => offset_of_max_timestamp(partition, end, question.consumer).await,
             time => offset_for_timestamp(partition, Timestamp(time), end, question.consumer).await,
         }
-    });
+    };
     if partition.remote().is_none() {
         return found.await;
     }

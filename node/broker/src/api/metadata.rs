@@ -1,6 +1,6 @@
 //! Metadata (key 3): brokers, topics and partition leaders. Creates missing topics if that is enabled.
 
-use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
+use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Serve};
 use crate::cluster::auto_create;
 use crate::cluster::forward::Requester;
 use crate::cluster::kept_logs;
@@ -11,16 +11,18 @@ use flowstone_metadata::{Image, Topic};
 use flowstone_security::permissions::Permissions;
 use flowstone_shard::brokers::{self, Reachable, Replicas};
 use flowstone_shard::connections::client::Client;
+use flowstone_shard::connections::client_memory::SMALL_RESPONSE_BYTES_MAX;
+use flowstone_shard::connections::replies::Pending;
 use flowstone_shard::shard::Shard;
 use flowstone_types::{
-    AclOperation, AclResource, NodeId, Uuid, is_internal_topic, valid_topic_name,
+    AclOperation, AclResource, NodeId, PartitionId, Uuid, is_internal_topic, valid_topic_name,
 };
-use flowstone_wire::messages::metadata_response::{
-    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
-};
+use flowstone_wire::messages::metadata_response::MetadataResponseBroker;
 use flowstone_wire::messages::{BrokerId, MetadataRequest, MetadataResponse};
-use flowstone_wire::{ErrorCode, string, topic_name};
+use flowstone_wire::metadata::{MetadataWriter, PartitionFields, TopicFields, topic_bytes};
+use flowstone_wire::{ErrorCode, string};
 use std::collections::BTreeSet;
+use std::iter::empty;
 use std::sync::Arc;
 
 /// From this version on, an empty list means no topics, and null means all. Before, an empty list means all.
@@ -48,16 +50,50 @@ impl Named {
     }
 }
 
-impl Respond for MetadataRequest {
+/// A topic of the response.
+enum Listed<'a> {
+    Found(&'a Topic),
+    /// It has an error, and no partitions.
+    Failed(TopicFields<'a>),
+}
+
+impl<'a> Listed<'a> {
+    const fn failed(error: ErrorCode, name: Option<&'a str>, id: Uuid) -> Self {
+        Self::Failed(TopicFields {
+            error,
+            name,
+            id,
+            is_internal: false,
+            authorized_operations: None,
+        })
+    }
+
+    const fn found(&self) -> Option<&'a Topic> {
+        if let Self::Found(topic) = self { Some(topic) } else { None }
+    }
+
+    fn fields(&self) -> TopicFields<'a> {
+        match *self {
+            Self::Failed(fields) => fields,
+            Self::Found(topic) => TopicFields {
+                error: ErrorCode::None,
+                name: Some(&topic.name),
+                id: topic.id,
+                is_internal: is_internal_topic(&topic.name),
+                authorized_operations: None,
+            },
+        }
+    }
+}
+
+impl Serve for MetadataRequest {
     /// Answers at once. Missing topics are created in the background. As in Kafka, this answer reports them as
     /// unknown, and the client asks again.
     ///
     /// Only a connection that has joined a group waits for them. kafka-go's group leader assigns what this answer has, and
     /// misses a topic that appears right after it.
-    async fn respond(
-        request: Self,
-        Call { broker, client, permissions, .. }: Call<'_>,
-    ) -> MetadataResponse {
+    async fn serve(request: Self, call: Call<'_>, _: Fetching<'_>) -> Pending {
+        let Call { broker, client, permissions, .. } = call;
         let named: Option<Vec<Named>> = request.topics.map(|topics| {
             let named = topics.into_iter().map(|topic| match (topic.name, topic.topic_id) {
                 // An id takes precedence over a name: Java's client sends an empty name with it.
@@ -72,7 +108,8 @@ impl Respond for MetadataRequest {
             || request.allow_auto_topic_creation)
             && broker.node.config.settings.auto_create_topics;
         let image = broker.view.image();
-        let mut topics: Vec<MetadataResponseTopic> = if let Some(named) = &named {
+        let mut newer = Arc::clone(&image);
+        let topics: Vec<Listed<'_>> = if let Some(named) = &named {
             let missing = |named: &Named| is_missing(&image, named);
             let may = |named: &Named| {
                 may_describe(&image, permissions, named)
@@ -91,41 +128,97 @@ impl Respond for MetadataRequest {
                 }
             }
             // A topic that was asked for by id may have appeared meanwhile, and its permissions were not checked.
-            let newer = broker.view.image();
+            newer = broker.view.image();
             let image_for = |named: &Named| if named.name().is_some() { &newer } else { &image };
-            let replicas = Replicas::new(&newer, client.listener);
-            let allowed = allowed
-                .into_iter()
-                .map(|named| find(image_for(named), &replicas, client.version, named));
+            let allowed =
+                allowed.into_iter().map(|named| find(image_for(named), client.version, named));
             allowed.chain(refused.into_iter().map(refuse)).collect()
         } else {
             let may = |topic: &&Arc<Topic>| {
                 permissions.allows(AclOperation::Describe, AclResource::Topic, &topic.name)
             };
-            let replicas = Replicas::new(&image, client.listener);
-            let topics = image.topics.iter().filter(may);
-            topics.map(|topic| describe(&replicas, client.version, topic)).collect()
+            image.topics.iter().filter(may).map(|topic| Listed::Found(topic)).collect()
         };
-        for topic in &mut topics {
-            if request.include_topic_authorized_operations
-                && topic.error_code != ErrorCode::TopicAuthorizationFailed as i16
-                && let Some(name) = &topic.name
-            {
-                topic.topic_authorized_operations =
-                    permissions.operations(AclResource::Topic, name);
-            }
-        }
-        let mut response = MetadataResponse::default()
+        let mut head = MetadataResponse::default()
             .with_brokers(brokers(broker, client))
             .with_cluster_id(Some(string(broker.node.cluster_id.clone())))
-            .with_controller_id(broker_id(broker.node.id))
-            .with_topics(topics);
-        cut_off::redirect(broker, client, &mut response.topics).await;
+            .with_controller_id(broker_id(broker.node.id));
         if request.include_cluster_authorized_operations {
-            response.cluster_authorized_operations = permissions.cluster_operations();
+            head.cluster_authorized_operations = permissions.cluster_operations();
         }
-        response
+        let found = topics.iter().filter_map(Listed::found);
+        let leaders = Leaders {
+            refusing: cut_off::redirect(broker, client, found).await,
+            replicas: Replicas::new(&newer, client.listener),
+            version: client.version,
+        };
+        reply(call, &head, &topics, &leaders, request.include_topic_authorized_operations)
     }
+}
+
+/// What one client is told of partitions.
+struct Leaders<'a> {
+    replicas: Replicas<'a>,
+    /// The partitions whose leader on this broker refuses the client.
+    refusing: BTreeSet<PartitionId>,
+    version: i16,
+}
+
+impl Leaders<'_> {
+    fn partitions<'a>(&self, topic: &'a Topic) -> impl Iterator<Item = PartitionFields<'a>> {
+        topic.partitions().map(|(index, partition)| {
+            let is_refused = self.refusing.contains(&PartitionId { topic: topic.id, index });
+            let (leader, error) = match self.replicas.leader(partition) {
+                Ok(leader) if !is_refused => (leader, ErrorCode::None),
+                Err(why) if self.version >= LISTENER_NOT_FOUND_SINCE => (NodeId::NONE, why),
+                Ok(_) | Err(_) => (NodeId::NONE, ErrorCode::LeaderNotAvailable),
+            };
+            PartitionFields {
+                error,
+                index,
+                leader,
+                leader_epoch: partition.leader_epoch,
+                replicas: &partition.replicas,
+                isr: &partition.isr,
+                offline: self.replicas.offline(partition).collect(),
+            }
+        })
+    }
+}
+
+/// Writes the response. `head` has its fields but the topics.
+fn reply(
+    call: Call<'_>,
+    head: &MetadataResponse,
+    topics: &[Listed<'_>],
+    leaders: &Leaders<'_>,
+    includes_operations: bool,
+) -> Pending {
+    let partition_count = |topic: &Listed<'_>| topic.found().map_or(0, Topic::partition_count);
+    let bytes = topics.iter().map(partition_count).map(topic_bytes).sum();
+    let mut writer = MetadataWriter::new(call.reply_to, head, topics.len(), bytes);
+    let mut errors = Vec::new();
+    let mut note = |error| {
+        if error != ErrorCode::None {
+            errors.push(error as i16);
+        }
+    };
+    for topic in topics {
+        let mut fields = topic.fields();
+        if includes_operations && fields.error != ErrorCode::TopicAuthorizationFailed {
+            let operations = |name| call.permissions.operations(AclResource::Topic, name);
+            fields.authorized_operations = fields.name.map(operations);
+        }
+        note(fields.error);
+        match topic {
+            Listed::Found(topic) => {
+                let partitions = leaders.partitions(topic).inspect(|it| note(it.error));
+                writer.topic(fields, topic.partition_count(), partitions);
+            }
+            Listed::Failed(_) => writer.topic(fields, 0, empty()),
+        }
+    }
+    call.on_shard().reply_written(&errors, |throttle_time_ms| writer.finish(throttle_time_ms))
 }
 
 impl Handler for MetadataRequest {
@@ -162,6 +255,17 @@ impl Handler for MetadataRequest {
         }
     }
 
+    fn response_bytes(request: &Self, Call { shard, client, .. }: Call<'_>) -> usize {
+        let image = shard.view.image();
+        let named = request.topics.as_ref();
+        let named = named.filter(|it| !it.is_empty() || client.version >= EMPTY_MEANS_NONE_SINCE);
+        let Some(named) = named else { return first_topics_bytes(image.topics.iter()) };
+        first_topics_bytes(named.iter().filter_map(|topic| match &topic.name {
+            Some(name) if topic.topic_id.is_zero() => image.topics.named(name),
+            Some(_) | None => image.topics.with_id(topic.topic_id),
+        }))
+    }
+
     fn errors(response: &MetadataResponse) -> impl Iterator<Item = i16> {
         let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         response
@@ -170,6 +274,18 @@ impl Handler for MetadataRequest {
             .map(|topic| topic.error_code)
             .chain(partitions.map(|partition| partition.error_code))
     }
+}
+
+/// About the bytes of these topics in a response. It stops counting once the response is large.
+pub fn first_topics_bytes<'a>(topics: impl Iterator<Item = &'a Arc<Topic>>) -> usize {
+    let mut bytes = 0;
+    for topic in topics {
+        bytes += topic_bytes(topic.partition_count());
+        if bytes > SMALL_RESPONSE_BYTES_MAX {
+            break;
+        }
+    }
+    bytes
 }
 
 /// Removes duplicate topics, because clients add up what they get.
@@ -203,66 +319,33 @@ fn may_create(permissions: &Permissions<'_>, named: &Named) -> bool {
 }
 
 /// The answer for a topic that the client may not describe, or not create. It does not tell whether the topic exists.
-fn refuse(named: &Named) -> MetadataResponseTopic {
-    let refused = MetadataResponseTopic::default()
-        .with_error_code(ErrorCode::TopicAuthorizationFailed as i16)
-        .with_name(named.name().map(topic_name));
-    match named {
-        Named::Name(_) => refused,
-        Named::Id(id) => refused.with_topic_id(*id),
-    }
+fn refuse(named: &Named) -> Listed<'_> {
+    let id = match named {
+        Named::Name(_) => Uuid::ZERO,
+        Named::Id(id) => *id,
+    };
+    Listed::failed(ErrorCode::TopicAuthorizationFailed, named.name(), id)
 }
 
-fn find(
-    image: &Image,
-    replicas: &Replicas<'_>,
-    version: i16,
-    named: &Named,
-) -> MetadataResponseTopic {
+fn find<'a>(image: &'a Image, version: i16, named: &'a Named) -> Listed<'a> {
     let found = match named {
         Named::Name(name) => image.topics.named(name),
         Named::Id(id) => image.topics.with_id(*id),
     };
     match (found, named) {
-        (_, Named::Id(_)) if version < BY_ID_SINCE => MetadataResponseTopic::default()
-            .with_error_code(ErrorCode::InvalidRequest as i16)
-            .with_name(Some(topic_name(""))),
-        (Some(topic), _) => describe(replicas, version, topic),
-        (None, Named::Name(name)) => MetadataResponseTopic::default()
-            .with_error_code(why_unknown(name) as i16)
-            .with_name(Some(topic_name(name)))
-            .with_is_internal(is_internal_topic(name)),
-        (None, Named::Id(id)) => MetadataResponseTopic::default()
-            .with_error_code(ErrorCode::UnknownTopicId as i16)
-            .with_name(None)
-            .with_topic_id(*id),
+        (_, Named::Id(_)) if version < BY_ID_SINCE => {
+            Listed::failed(ErrorCode::InvalidRequest, Some(""), Uuid::ZERO)
+        }
+        (Some(topic), _) => Listed::Found(topic),
+        (None, Named::Name(name)) => Listed::Failed(TopicFields {
+            error: why_unknown(name),
+            name: Some(name),
+            id: Uuid::ZERO,
+            is_internal: is_internal_topic(name),
+            authorized_operations: None,
+        }),
+        (None, Named::Id(id)) => Listed::failed(ErrorCode::UnknownTopicId, None, *id),
     }
-}
-
-fn describe(replicas: &Replicas<'_>, version: i16, topic: &Topic) -> MetadataResponseTopic {
-    let partitions = topic.partitions().map(|(index, partition)| {
-        let ids = |nodes: &[NodeId]| nodes.iter().map(|node| broker_id(*node)).collect();
-        let (leader, code) = match replicas.leader(partition) {
-            Ok(leader) => (leader, ErrorCode::None),
-            Err(_) if version < LISTENER_NOT_FOUND_SINCE => {
-                (NodeId::NONE, ErrorCode::LeaderNotAvailable)
-            }
-            Err(why) => (NodeId::NONE, why),
-        };
-        MetadataResponsePartition::default()
-            .with_error_code(code as i16)
-            .with_partition_index(index)
-            .with_leader_id(broker_id(leader))
-            .with_leader_epoch(partition.leader_epoch.0)
-            .with_replica_nodes(ids(&partition.replicas))
-            .with_isr_nodes(ids(&partition.isr))
-            .with_offline_replicas(replicas.offline(partition).map(broker_id).collect())
-    });
-    MetadataResponseTopic::default()
-        .with_name(Some(topic_name(&topic.name)))
-        .with_topic_id(topic.id)
-        .with_is_internal(is_internal_topic(&topic.name))
-        .with_partitions(partitions.collect())
 }
 
 fn brokers(shard: &Shard, client: &Client) -> Vec<MetadataResponseBroker> {

@@ -4,13 +4,15 @@
 //! traits of `handler.rs`.
 
 use crate::broker::Broker;
+use flowstone_base::budget::Held;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::Sender;
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_runtime::{now, turn_began};
 use flowstone_security::permissions::Permissions;
 use flowstone_shard::connections::client::{Client, ConnectionState};
-use flowstone_shard::connections::replies::Reply;
+use flowstone_shard::connections::client_memory::SMALL_RESPONSE_BYTES_MAX;
+use flowstone_shard::connections::replies::{Pending, Reply};
 use flowstone_shard::handlers::call::{Answering, Fetching, Response};
 use flowstone_wire::{ReplyTo, Request, RequestBody, ResponseBody, with_request};
 use handler::{Asks, Call, Handler, Serve, foresee, response_to};
@@ -142,8 +144,31 @@ fn answer_as<'a, R: Serve + 'a>(
         {
             return call.reply(response_to::<R>(refused_as(&request, reply_to.version, &refusal)));
         }
-        R::serve(request, call, fetching).await
+        let bytes = R::response_bytes(&request, call);
+        let mut memory = None;
+        if bytes > SMALL_RESPONSE_BYTES_MAX {
+            memory = Some(Box::pin(wait_for_memory(call, &request, bytes)).await);
+        }
+        let reply = R::serve(request, call, fetching).await;
+        match memory {
+            Some(memory) => holding(reply, memory),
+            None => reply,
+        }
     })
+}
+
+/// Waits for the memory of a large response. The topics may change meanwhile, so a policy is asked again.
+async fn wait_for_memory(call: Call<'_>, request: &dyn Asks, bytes: usize) -> Held {
+    let memory = call.shard.connections.memory.for_large_response(bytes).await;
+    if call.permissions.needs_foresight() {
+        foresee(call, request).await;
+    }
+    memory
+}
+
+/// A reply that keeps its memory until it is sent.
+fn holding(reply: Pending, memory: Held) -> Pending {
+    Box::pin(async move { reply.await.holding(memory) })
 }
 
 /// Checks a request before it is forwarded to the controller, as far as only this broker can. Returns the reply if the request

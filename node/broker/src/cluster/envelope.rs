@@ -66,7 +66,7 @@ pub async fn open(
     match answer.await {
         // The broker asks the next controller, as with Apache Kafka's. Its client does not know controllers.
         _ if connection.client.met_no_controller.get() => refuse(ErrorCode::NotController),
-        Reply::Parts(parts) => {
+        Reply::Parts(parts) | Reply::Large(parts, _) => {
             let response = Bytes::from(parts.concat()).slice(wire::frame::PREFIX_LEN..);
             EnvelopeResponse { response_data: Some(response), ..EnvelopeResponse::default() }
         }

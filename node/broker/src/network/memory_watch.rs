@@ -47,6 +47,7 @@ impl<'a> MemoryWatch<'a> {
         let node = &broker.node;
         let memory = &broker.connections.memory;
         let mut bytes = memory.response_bytes() + memory.fetches.used() + memory.windows.used();
+        bytes += memory.codecs.borrow().bytes() as u64;
         bytes += broker.registry().validations.used();
         bytes += memory.backlogs.bytes() + broker.shares().dead_letter_bytes();
         if let Some(tier) = &broker.replicas.tier {

@@ -311,7 +311,7 @@ async fn answer(
             let reply = api::answer(broker, state, &Rc::default(), request).await.await;
             login(state).told_versions(refused.is_none());
             match reply {
-                Reply::Parts(parts) => Ok((parts, None)),
+                Reply::Parts(parts) | Reply::Large(parts, _) => Ok((parts, None)),
                 Reply::HangUp(why) => Err(LoginError::Answer(why)),
                 Reply::Fetched(..) | Reply::Nothing => unreachable!("ApiVersions has a response"),
             }

@@ -16,6 +16,7 @@ mod error_code;
 pub mod fetch;
 pub mod frame;
 pub mod lag;
+pub mod metadata;
 pub mod mirror;
 pub mod nodes;
 pub mod pipelining;

@@ -6,9 +6,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use flowstone_base::budget::Budget;
 use flowstone_base::refusal::Refusal;
-use flowstone_log::windows::headers;
-use flowstone_runtime::offload;
-use flowstone_store::record_at;
 use flowstone_tiering::{RemoteSegment, Wanted};
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 
@@ -152,11 +149,8 @@ impl Source {
         };
         let start = offsets.start;
         let from = start.max(self.with_index(Item::Times, share, floor).await?);
-        let find = async |parts: Vec<Bytes>, position| {
-            // Beside the shard: a batch may inflate to gigabytes.
-            let found =
-                offload(move || record_at(&Bytes::from(parts.concat()), timestamp, start)).await;
-            Ok(found.ok_or_else(|| self.damage_at(position))?.ok())
+        let find = async |parts: Vec<Bytes>, _| {
+            Ok(self.log.log()?.record_at(&parts, timestamp, start).await?)
         };
         self.scan(from..offsets.end, share, find).await
     }
@@ -174,11 +168,10 @@ impl Source {
         }
         let mut largest = None;
         let note = async |parts: Vec<Bytes>, _| {
-            let with_records = headers(&parts).filter(|it| it.1.count > 0);
-            largest = largest.max(with_records.map(|it| it.1.max_timestamp).max());
+            largest = largest.max(self.log.log()?.largest_in(&parts, offsets.start).await?);
             Ok(None::<()>)
         };
-        self.scan(offsets, share, note).await?;
+        self.scan(offsets.clone(), share, note).await?;
         Ok(largest.filter(|it| *it > Timestamp::NONE))
     }
 }

@@ -4,9 +4,13 @@
 use super::backlogs::Backlogs;
 use super::partial_frames::ArrivingMemory;
 use super::shares::Share;
-use flowstone_base::budget::Budget;
+use flowstone_base::budget::{Budget, Held};
 use flowstone_base::memory_plan::Shares;
+use flowstone_batch::Codecs;
 use flowstone_replicas::fetch::memory::ResponseBudgets;
+use flowstone_runtime::local::Semaphore;
+use flowstone_runtime::yield_now;
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
@@ -16,6 +20,9 @@ const LOGIN_BYTES_MAX: u64 = 4 << 20;
 
 /// A consumer whose next batch has at most this size does not wait behind those with larger ones.
 const SMALL_BATCH_BYTES_MAX: usize = 128 << 10;
+
+/// A response up to this size is built at once. It counts as the memory of its connection.
+pub const SMALL_RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 /// The memory of one shard's connections.
 pub struct ClientMemory {
@@ -29,10 +36,14 @@ pub struct ClientMemory {
     pub unanswered: Rc<Budget>,
     /// For the windows of zstd decompressors that check batches. A request that waits for one holds its buffer.
     pub windows: Rc<Budget>,
+    /// The buffer and the contexts with which this shard checks small compressed batches.
+    pub codecs: RefCell<Codecs>,
     /// For the partitions of fetches that no session counts.
     pub fetches: Rc<Budget>,
     /// For responses that are not yet sent.
     pub responses: Rc<Budget>,
+    /// The turn to wait for the memory of a large response.
+    large_response: Semaphore,
     to_consumers: ResponseBudgets,
     to_followers: ResponseBudgets,
     /// For the responses that the followers of this shard receive.
@@ -56,10 +67,12 @@ impl ClientMemory {
             receives: Budget::new(0),
             unanswered: Budget::new(0),
             windows: Budget::new(0),
+            codecs: RefCell::default(),
             fetches: Budget::new(0),
             to_consumers: with_reserve(SMALL_BATCH_BYTES_MAX),
             to_followers: with_reserve(usize::MAX),
             responses,
+            large_response: Semaphore::new(1),
             from_leaders: Budget::new(0),
             backlogs: Rc::default(),
         };
@@ -99,6 +112,16 @@ impl ClientMemory {
     /// The memory for a fetch response.
     pub fn for_responses(&self, is_to_follower: bool) -> &ResponseBudgets {
         if is_to_follower { &self.to_followers } else { &self.to_consumers }
+    }
+
+    /// Waits until a large response of about `bytes` may be built. It is not a fetch response.
+    ///
+    /// Such responses take turns. So a fetch waits behind at most one of them, and other tasks run between any two.
+    pub async fn for_large_response(&self, bytes: usize) -> Held {
+        let _turn = self.large_response.acquire().await;
+        let memory = self.responses.take(bytes as u64).await;
+        yield_now().await;
+        memory
     }
 
     /// The budgets for the buffers of requests.

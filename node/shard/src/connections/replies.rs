@@ -27,6 +27,8 @@ use thiserror::Error;
 pub enum Reply {
     /// The response, as slices of its frame.
     Parts(Vec<Bytes>),
+    /// A large response that is not for a fetch, and its memory.
+    Large(Vec<Bytes>, Held),
     /// The response to a fetch, the memory that its records hold, and the partitions from which
     /// they were read.
     Fetched(Vec<Bytes>, Held, Vec<ReadOrigin>),
@@ -34,6 +36,16 @@ pub enum Reply {
     Nothing,
     /// The request cannot be answered, for this reason. The connection is closed.
     HangUp(String),
+}
+
+impl Reply {
+    /// The reply with the memory that it has waited for. That memory gets the real size of the response.
+    #[must_use]
+    pub fn holding(self, mut memory: Held) -> Self {
+        let Self::Parts(parts) = self else { return self };
+        memory.set(parts.iter().map(|part| part.len() as u64).sum());
+        Self::Large(parts, memory)
+    }
 }
 
 /// Why no more replies are sent.
@@ -221,7 +233,7 @@ impl Replies {
             let unanswered = self.unanswered.borrow().bytes();
             self.window.update(|it| it.after_replies(request_bytes, unanswered, now));
             self.sending.set(Some(now));
-            let fetched = batch.memory.is_some().then_some(fetched);
+            let fetched = batch.has_fetch.then_some(fetched);
             let mut memory = batch.memory.take().unwrap_or_else(|| Held::none(budget));
             memory.set(
                 memory.bytes().max(batch.bytes as u64) + socket.memory_to_send(batch.bytes) as u64,
@@ -302,6 +314,7 @@ struct Batch {
     /// The bytes that their requests count in `Replies::unanswered`.
     request_bytes: u64,
     memory: Option<Held>,
+    has_fetch: bool,
     origins: Vec<ReadOrigin>,
     hang_up: Option<String>,
 }
@@ -312,19 +325,25 @@ impl Batch {
         self.request_bytes += request_bytes;
         match reply {
             Reply::Parts(parts) => self.add_parts(parts),
+            Reply::Large(parts, memory) => self.add_held(parts, memory),
             Reply::Fetched(parts, memory, mut origins) => {
                 for origin in &mut origins {
                     origin.start += self.bytes;
                 }
                 self.origins = origins;
-                self.add_parts(parts);
-                // A fetch is handled after all replies before it are sent.
-                assert!(self.memory.is_none(), "a send has at most one fetch response");
-                self.memory = Some(memory);
+                self.has_fetch = true;
+                self.add_held(parts, memory);
             }
             Reply::Nothing => {}
             Reply::HangUp(why) => self.hang_up = Some(why),
         }
+    }
+
+    fn add_held(&mut self, parts: Vec<Bytes>, memory: Held) {
+        // Such a request is handled after all replies before it are sent.
+        assert!(self.memory.is_none(), "a send has at most one response with its own memory");
+        self.memory = Some(memory);
+        self.add_parts(parts);
     }
 
     fn add_parts(&mut self, parts: Vec<Bytes>) {

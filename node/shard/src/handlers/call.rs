@@ -12,7 +12,7 @@ use flowstone_replicas::fetch::session::{PartitionKey, Sessions};
 use flowstone_replicas::wakes::FetchWait;
 use flowstone_security::permissions::Permissions;
 use flowstone_types::Instant;
-use flowstone_wire::{Api, ErrorCode, ReplyTo, ResponseBody};
+use flowstone_wire::{Api, EncodeError, ErrorCode, ReplyTo, ResponseBody};
 use std::future::ready;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -63,6 +63,23 @@ impl Call<'_> {
             response.body.set_throttle_time(ms);
         }
         Box::pin(ready(response.encode(shard, reply_to, began)))
+    }
+
+    /// The same for a response that is written field by field. `finish` gets the throttle time, and returns the frame.
+    /// `errors` are its error codes without the successes.
+    pub fn reply_written(
+        self,
+        errors: &[i16],
+        finish: impl FnOnce(i32) -> Result<Bytes, EncodeError>,
+    ) -> Pending {
+        let Self { shard, client, reply_to, began, .. } = self;
+        let reply = match finish(enforce::charge(shard, client, &[Kind::Request], || 0)) {
+            Ok(frame) => Reply::Parts(vec![frame]),
+            Err(error) => Reply::HangUp(error.to_string()),
+        };
+        let counted = Counted { key: reply_to.api as i16, is_from_follower: false };
+        shard.metrics.answered(counted, reply_to.version, errors, began);
+        Box::pin(ready(reply))
     }
 }
 

@@ -6,7 +6,7 @@
 //! The futures of rare waits are boxed. Otherwise every request would allocate and copy their memory.
 
 use super::call::{Answering, Call, pin_in_place};
-use super::produce_checks::{TimeSlice, check, check_with_codec};
+use super::produce_checks::{check, check_with_codec};
 use super::produce_errors::counted;
 use super::{produce_mirror, produce_moved, produce_paused, produce_room, produce_tiered};
 use crate::connections::client::Client;
@@ -16,6 +16,7 @@ use crate::quotas::enforce;
 use crate::services::Writer;
 use crate::shard::Shard;
 use crate::stages::{Position, Stage, Timed, Timeline};
+use crate::time_slice::TimeSlice;
 use crate::verification::{Unverified, verify};
 use bytes::Bytes;
 use flowstone_base::refusal::Refusal;

@@ -2,13 +2,14 @@
 
 use crate::connections::client::Client;
 use crate::shard::Shard;
+use crate::time_slice::TimeSlice;
 use bytes::Bytes;
 use flowstone_audit::kept;
 use flowstone_base::refusal::Refusal;
-use flowstone_batch::{self as batch, Checked, Rules};
+use flowstone_batch::{self as batch, BatchHeader, Checked, Codec, Compression, Rejected, Rules};
 use flowstone_config::Validation;
-use flowstone_runtime::{now, offload, wall_clock, yield_now};
-use flowstone_types::{Instant, PartitionId, Timestamp};
+use flowstone_runtime::{now, offload, wall_clock};
+use flowstone_types::{PartitionId, Timestamp};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::symptoms::Kind;
 use std::fmt::Display;
@@ -16,7 +17,6 @@ use std::future::ready;
 use std::iter::once;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// From this version on, batches may be compressed with zstd (KIP-110).
 const ZSTD_SINCE_VERSION: i16 = 7;
@@ -24,26 +24,12 @@ const ZSTD_SINCE_VERSION: i16 = 7;
 /// If more bytes than this have to be recompressed, the batch is checked on another thread. gzip needs 1 ms for
 /// these bytes, and 17 ms for a batch of 1 MiB. The shard would serve nobody meanwhile.
 const CONVERTED_HERE_BYTES_MAX: usize = 64 << 10;
+/// The same for the other codecs, up to the default level of zstd. That level needs 1 ms for these bytes.
+const CONVERTED_FAST_BYTES_MAX: usize = 256 << 10;
+const ZSTD_FAST_LEVEL_MAX: i32 = 3;
 /// If more bytes than this have to be decompressed, the batch is checked on another thread. gzip
 /// needs 2 ms for these bytes.
 const INFLATED_HERE_BYTES_MAX: usize = 1 << 20;
-/// How long the batches of one request are decompressed before other clients of the shard are served.
-const TIME_SLICE_MAX: Duration = Duration::from_millis(2);
-
-/// When a request began to decompress or validate batches on the shard. Many small batches can take
-/// long together, so the request yields after `TIME_SLICE_MAX`.
-#[derive(Default)]
-pub struct TimeSlice(Option<Instant>);
-
-impl TimeSlice {
-    /// Lets the other tasks of the shard run if the request has used up its time slice.
-    async fn yield_if_over(&mut self) {
-        if now().since(*self.0.get_or_insert_with(now)) >= TIME_SLICE_MAX {
-            yield_now().await;
-            self.0 = Some(now());
-        }
-    }
-}
 
 /// Checks a client's batch for a partition that it may write to.
 pub async fn check(
@@ -66,7 +52,12 @@ pub async fn check(
         batch::check(records, &rules, now)
     } else {
         client.stay();
-        Box::pin(check_with_codec(shard, records, rules, now, slice)).await
+        let header = BatchHeader::parse(&records);
+        let checked = Box::pin(check_with_codec(shard, records, rules, now, slice)).await;
+        if let (Ok(header), Err(Rejected::NoMemory)) = (header, &checked) {
+            Box::pin(expect_retry(shard, id, header)).await;
+        }
+        checked
     };
     let batch = checked.map_err(|why| {
         shard.metrics.batch_refused(id.topic, bytes);
@@ -102,19 +93,22 @@ async fn validate(
         return Ok(());
     };
     if refusal.code == ErrorCode::NotEnoughReplicas {
-        // The producer sends this batch again, and its later batches must not overtake it.
-        let header = batch.header;
-        let note_refusal = move |owner: &Rc<Shard>| {
-            if let Some(partition) = owner.replicas.find(id) {
-                partition.note_refusal(&header);
-            }
-            ready(())
-        };
-        shard.owners.settled(once(id)).await;
-        shard.call(shard.owners.of(id), note_refusal).await;
+        expect_retry(shard, id, batch.header).await;
     }
     shard.metrics.batch_refused(id.topic, batch.bytes.len());
     Err(note_refused(shard, client, topic, refusal))
+}
+
+/// Tells the partition of a batch that its producer will send again. The later batches must not overtake it.
+async fn expect_retry(shard: &Rc<Shard>, id: PartitionId, header: BatchHeader) {
+    let note_refusal = move |owner: &Rc<Shard>| {
+        if let Some(partition) = owner.replicas.find(id) {
+            partition.note_refusal(&header);
+        }
+        ready(())
+    };
+    shard.owners.settled(once(id)).await;
+    shard.call(shard.owners.of(id), note_refusal).await;
 }
 
 /// Records an invalid or oversized batch among the broker's recent problems, for the operator. The
@@ -152,17 +146,27 @@ pub async fn check_with_codec(
     rules: Rules,
     now: Timestamp,
     slice: &mut TimeSlice,
-) -> Result<Checked, batch::Rejected> {
+) -> Result<Checked, Rejected> {
     let converted = batch::conversion_bytes(&records, &rules);
     let inflated = batch::inflated_bytes(&records, &rules, now);
-    let bytes_max = if converted > 0 { CONVERTED_HERE_BYTES_MAX } else { INFLATED_HERE_BYTES_MAX };
+    let bytes_max = match rules.compression {
+        _ if converted == 0 => INFLATED_HERE_BYTES_MAX,
+        Compression::Fixed { codec: Codec::Gzip, .. } => CONVERTED_HERE_BYTES_MAX,
+        Compression::Fixed { codec: Codec::Zstd, level } if level > Some(ZSTD_FAST_LEVEL_MAX) => {
+            CONVERTED_HERE_BYTES_MAX
+        }
+        Compression::Fixed { .. } | Compression::Producer => CONVERTED_FAST_BYTES_MAX,
+    };
+    let memory = &shard.connections.memory;
+    let check_here =
+        || batch::check_within(&records, &rules, now, bytes_max, &mut memory.codecs.borrow_mut());
     slice.yield_if_over().await;
     if converted.max(inflated) <= bytes_max
-        && let Some(checked) = batch::check_within(&records, &rules, now, bytes_max)
+        && let Some(checked) = check_here()
     {
         return checked;
     }
     let window = batch::window_bytes(&records) as u64;
-    let _window = shard.connections.memory.windows.take(window).await;
+    let _window = memory.windows.take(window).await;
     offload(move || batch::check(records, &rules, now)).await
 }

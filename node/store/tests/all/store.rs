@@ -270,6 +270,57 @@ fn offsets_are_found_by_time() {
     });
 }
 
+/// A batch with a record of this size for each timestamp.
+fn batch_at(codec: Codec, times: &[i64], value_bytes: usize) -> bytes::Bytes {
+    let mut batch = BatchBuilder::new(Offset(0)).compressed(codec, None);
+    for time in times {
+        batch.push(Timestamp(*time), None, Some(&vec![7; value_bytes]), &[]);
+    }
+    batch.build()
+}
+
+#[test]
+fn a_trim_within_a_batch_leaves_the_largest_timestamp_of_the_other_records() {
+    for (codec, value_bytes) in [(Codec::None, 10), (Codec::Zstd, 2 << 20)] {
+        live(&Folder::new("trimmed-times"), move |path| async move {
+            let (_, store) = store_in(&path).await;
+            let (log, ear) = open(&store, LogConfig::default()).await;
+            for times in [&[900, 400][..], &[100]] {
+                let batch = batch_at(codec, times, value_bytes);
+                let rules = flowstone_batch::Rules::default();
+                append(&log, flowstone_batch::check(batch, &rules, wall_clock()).unwrap());
+            }
+            ear.until_durable(3).await;
+            for (start, time) in [(0, 900), (1, 400), (2, 100)] {
+                log.advance_log_start(Offset(start)).await.unwrap();
+                let found = log.offset_of_max_timestamp(Offset(3)).await.unwrap();
+                assert_eq!(found, Some((Offset(start), Timestamp(time), LeaderEpoch(0))));
+            }
+        });
+    }
+}
+
+#[test]
+fn a_record_is_found_by_its_time_in_a_batch_that_spans_parts() {
+    live(&Folder::new("spanned-times"), |path| async move {
+        let (_, store) = store_in(&path).await;
+        let (log, _) = open(&store, LogConfig::default()).await;
+        let batches = [0, 2, 4].map(|base| {
+            let mut batch = batch_at(Codec::None, &[base * 10, base * 10 + 10], 5).to_vec();
+            flowstone_batch::stamp(&mut batch, Offset(base), LeaderEpoch(0));
+            batch
+        });
+        let bytes = bytes::Bytes::from(batches.concat());
+        for at in [1, batches[0].len() + 61, bytes.len() - 1] {
+            let parts = [bytes.slice(..at), bytes.slice(at..)];
+            let found = log.record_at(&parts, Timestamp(35), Offset(0)).await.unwrap();
+            assert_eq!(found, Some((Offset(4), Timestamp(40), LeaderEpoch(0))));
+            assert_eq!(log.record_at(&parts, Timestamp(51), Offset(0)).await.unwrap(), None);
+            assert_eq!(log.largest_in(&parts, Offset(5)).await.unwrap(), Some(Timestamp(50)));
+        }
+    });
+}
+
 #[test]
 fn a_deleted_log_leaves_no_trace_for_the_next_of_its_name() {
     let folder = Folder::new("delete");

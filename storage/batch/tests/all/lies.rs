@@ -6,8 +6,8 @@ use std::io::Write;
 use crate::common::*;
 use bytes::Bytes;
 use flowstone_batch::{
-    BatchBuilder, BatchError, Codec, Compression, ControlType, Invalid, Limits, Malformed, Origin,
-    RECORD_ERRORS_MAX, RecordFault, Rejected, Rules, TimestampType, check, check_within,
+    BatchBuilder, BatchError, Codec, Codecs, Compression, ControlType, Invalid, Limits, Malformed,
+    Origin, RECORD_ERRORS_MAX, RecordFault, Rejected, Rules, TimestampType, check, check_within,
     conversion_bytes, crc_ok, inflated_bytes, records, window_bytes,
 };
 use flowstone_types::{Offset, ProducerId, Timestamp};
@@ -326,7 +326,7 @@ fn lies_inside_compression_are_found_where_it_is_opened() {
 }
 
 /// An LZ4 frame by another hand than ours.
-fn lz4_frame(data: &[u8], options: impl Fn(&mut lz4_flex::frame::FrameInfo)) -> Vec<u8> {
+pub fn lz4_frame(data: &[u8], options: impl Fn(&mut lz4_flex::frame::FrameInfo)) -> Vec<u8> {
     let mut info = lz4_flex::frame::FrameInfo::new();
     options(&mut info);
     let mut encoder = lz4_flex::frame::FrameEncoder::with_frame_info(info, Vec::new());
@@ -627,6 +627,7 @@ fn a_small_batch_that_holds_much_is_given_back_unchecked() {
     let convert = Compression::Fixed { codec: Codec::Lz4, level: None };
     let convert = Rules { compression: convert, ..Rules::default() };
     let value = vec![0; HERE];
+    let codecs = &mut Codecs::default();
     for codec in [Codec::Gzip, Codec::Zstd] {
         let batch = |count| {
             let mut batch = BatchBuilder::new(Offset::ZERO).compressed(codec, None);
@@ -636,10 +637,38 @@ fn a_small_batch_that_holds_much_is_given_back_unchecked() {
         let large = batch(60);
         assert!(inflated_bytes(&large, &open, NOW) <= HERE, "{codec:?}: seems small");
         for rules in [&open, &convert] {
-            assert_eq!(check_within(&large, rules, NOW, HERE), None, "{codec:?}");
-            let small = check_within(&batch(1), rules, NOW, 2 * HERE);
+            assert_eq!(check_within(&large, rules, NOW, HERE, codecs), None, "{codec:?}");
+            let small = check_within(&batch(1), rules, NOW, 2 * HERE, codecs);
             assert_eq!(small, Some(check(batch(1), rules, NOW)), "{codec:?}");
         }
         assert!(check(large, &open, NOW).is_ok(), "{codec:?}: taken all the same");
+    }
+}
+
+/// The kept buffer has the records of earlier batches, and a kept context has seen their faults.
+#[test]
+fn kept_codecs_give_the_verdicts_of_new_ones() {
+    let codecs = &mut Codecs::default();
+    for count in [3_000, 1, 40, 60_000, 2] {
+        for codec in Codec::ALL {
+            let good = compressed(count, codec);
+            let cut = seal(good[..good.len() - 9].to_vec());
+            let more = with(&good, COUNT, &(count as i32 + 1).to_be_bytes());
+            let more = with(&more, LAST_OFFSET_DELTA, &(count as i32).to_be_bytes());
+            for (batch, is_good) in [(cut, false), (good, true), (more, false)] {
+                for target in [codec, Codec::Zstd] {
+                    let rules = Rules {
+                        inspect_compressed: true,
+                        max_message_bytes: 4 << 20,
+                        compression: Compression::Fixed { codec: target, level: None },
+                        ..Rules::default()
+                    };
+                    let kept = check_within(&batch, &rules, NOW, 4 << 20, codecs).unwrap();
+                    assert_eq!(kept.is_ok(), is_good, "{codec:?} {count}");
+                    assert!(kept == check(batch.clone(), &rules, NOW), "{codec:?} {count}");
+                    assert!(codecs.bytes() < 3 << 20);
+                }
+            }
+        }
     }
 }

@@ -7,12 +7,13 @@ use crate::common::*;
 use bytes::Bytes;
 use flowstone_batch::{
     BatchBuilder, BatchHeader, Codec, Compression, Limits, Rules, TimestampType, batches, check,
-    crc_ok, records, stamp,
+    crc_ok, each_time, records, stamp,
 };
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
+use std::ops::ControlFlow;
 
 fn any_codec() -> impl Strategy<Value = Codec> {
     (0..Codec::ALL.len()).prop_map(|index| Codec::ALL[index])
@@ -35,6 +36,7 @@ fn handle(bytes: &[u8]) {
         let Ok((at, header, batch)) = item else { break };
         assert_eq!(batch.len(), header.total_len());
         let _ = (header.last_offset(), header.last_sequence(), crc_ok(batch));
+        let _ = each_time(&bytes.slice(at..), &limits, |_, _| ControlFlow::<()>::Continue(()));
         if let Ok(records) = records(&bytes.slice(at..), &limits) {
             for record in records.take(10_000).map_while(Result::ok) {
                 assert_eq!(record.headers.iter().count(), record.headers.len());

@@ -27,10 +27,10 @@ def varint(n):
     return bytes(out)
 
 
-def record(delta, value, key=None):
+def record(delta, value, key=None, time=0):
     key_bytes = varint(-1) if key is None else varint(len(key)) + key
     value_bytes = varint(-1) if value is None else varint(len(value)) + value
-    body = b"\x00" + varint(0) + varint(delta) + key_bytes + value_bytes + varint(0)
+    body = b"\x00" + varint(time) + varint(delta) + key_bytes + value_bytes + varint(0)
     return varint(len(body)) + body
 
 

@@ -77,3 +77,10 @@ def fetch(connection, topic, offset, version=4, partition=0, max_bytes=1 << 20):
     ((_, ((_, error, high, _, records),)),) = reply.array(lambda: (reply.string(), reply.array(answer)))
     assert reply.left() == 0
     return error, high, records or b""
+
+
+def list_offset(connection, topic, timestamp, partition=0):
+    """ListOffsets v1 of one partition: (error, timestamp, offset)."""
+    reply = connection.ask(wire.LIST_OFFSETS, 1, int32(-1) + array([string(topic) + array([int32(partition) + int64(timestamp)])]))
+    ((_, ((_, *found),)),) = reply.array(lambda: (reply.string(), reply.array(lambda: (reply.int32(), reply.int16(), reply.int64(), reply.int64()))))
+    return tuple(found)

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use flowstone_batch::{
     BatchBuilder, BatchHeader, Codec, Compression, HEADER_LEN, Limits, Origin, Record, Rules,
-    TimestampType, check, conversion_bytes, crc_ok, records, stamp,
+    TimestampType, check, conversion_bytes, crc_ok, each_time, records, stamp,
 };
 use flowstone_types::{LeaderEpoch, Offset, Timestamp};
+use std::ops::ControlFlow;
 
 use crate::bytes_in::{Input, with_right_crcs};
 
@@ -96,7 +97,14 @@ pub(crate) fn inflate(data: &[u8]) {
     bytes[57..61].copy_from_slice(&count.to_be_bytes());
     bytes.extend(input.0);
     let batch = with_right_crcs(&bytes, true);
+    let mut times = Vec::new();
+    let searched = each_time(&batch, &LIMITS, |_, time| {
+        times.push(time);
+        ControlFlow::<()>::Continue(())
+    });
     let Some(all) = read(&batch) else { return };
+    assert_eq!(searched, Ok(None), "a search reads what a consumer reads");
+    assert!(all.iter().map(|record| record.timestamp).eq(times));
     let sized = |record: &Record| {
         record.key.as_ref().map_or(0, Bytes::len) + record.value.as_ref().map_or(0, Bytes::len)
     };

@@ -1,14 +1,11 @@
 //! Sends clients to other brokers while this broker's metadata may name it as a leader that it no longer is.
 
-use flowstone_metadata::Image;
+use flowstone_metadata::{Image, Topic};
 use flowstone_runtime::now;
 use flowstone_security::software::Software;
 use flowstone_shard::connections::client::Client;
 use flowstone_shard::shard::Shard;
-use flowstone_types::{LeaderEpoch, NodeId, PartitionId};
-use flowstone_wire::ErrorCode;
-use flowstone_wire::messages::BrokerId;
-use flowstone_wire::messages::metadata_response::MetadataResponseTopic;
+use flowstone_types::{LeaderEpoch, PartitionId};
 use flowstone_wire::symptoms::Kind;
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -32,39 +29,36 @@ pub fn report(shard: &Shard, count: u64) {
     shard.metrics.symptoms.borrow_mut().note(now(), Kind::CutOff, broker, text);
 }
 
-/// Corrects a Metadata response for the leaders of this broker that are cut off or have stepped down.
+/// The partitions of `topics` whose leader on this broker is cut off or has stepped down. A Metadata response names no leader
+/// for them.
 ///
 /// Clients ask a broker to which they have a connection, and Java's client connects to its leader before it asks. So a client that
 /// only uses this broker would never hear of the successor. It is told of no leader, and its connection is closed. A new
 /// connection gets the usual response, because no other broker may be left. So does a connection that was not refused: a leader
 /// that is cut off may still take its records.
-pub async fn redirect(shard: &Rc<Shard>, client: &Client, topics: &mut [MetadataResponseTopic]) {
+pub async fn redirect<'a>(
+    shard: &Rc<Shard>,
+    client: &Client,
+    topics: impl Iterator<Item = &'a Topic>,
+) -> BTreeSet<PartitionId> {
     if !client.last_refusal.is_recent() {
-        return;
+        return BTreeSet::new();
     }
     let mut ids = Vec::new();
-    let mut led = Vec::new();
     for topic in topics {
-        for partition in topic.partitions.iter_mut().filter(|it| it.leader_id.0 == shard.node.id.0)
-        {
-            ids.push((PartitionId { topic: topic.topic_id, index: partition.partition_index }, ()));
-            led.push(partition);
-        }
+        let led = topic.partitions().filter(|(_, partition)| partition.leader == shard.node.id);
+        ids.extend(led.map(|(index, _)| (PartitionId { topic: topic.id, index }, ())));
     }
     let refuses = |owner: &Rc<Shard>, id, ()| {
-        ready(
-            owner
-                .replicas
-                .find(id)
-                .is_some_and(|it| it.leader().is_none() || it.replica().is_cut_off()),
-        )
+        let partition = owner.replicas.find(id);
+        ready(partition.filter(|it| it.leader().is_none() || it.replica().is_cut_off()).map(|_| id))
     };
-    let refusals = Box::pin(shard.on_owners(ids, refuses)).await;
-    for (partition, _) in led.into_iter().zip(refusals).filter(|(_, refuses)| *refuses) {
-        partition.leader_id = BrokerId(NodeId::NONE.0);
-        partition.error_code = ErrorCode::LeaderNotAvailable as i16;
+    let refusing = Box::pin(shard.on_owners(ids, refuses)).await;
+    let refusing: BTreeSet<_> = refusing.into_iter().flatten().collect();
+    if !refusing.is_empty() {
         client.is_sent_away.set(true);
     }
+    refusing
 }
 
 /// Those of these partitions for which `image` names this broker as the leader, although it has stepped down.

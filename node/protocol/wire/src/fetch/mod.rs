@@ -10,7 +10,7 @@ mod plain_response;
 pub use follower::{FollowerPartition, FollowerRequest, LeaderAnswer, LeaderResponse};
 pub use plain_response::{PlainPartition, PlainResponse};
 
-use flowstone_schema::Writer;
+use flowstone_schema::{Encoding, Writer};
 
 /// A list with an item for each partition of a fetch. Under a light load, a fetch in a session has one or two.
 pub type Few<T> = smallvec::SmallVec<T, 2>;
@@ -29,6 +29,23 @@ fn put_varint(mut value: usize, out: &mut Writer) {
 /// Appends the length of an array or of a byte field, in a flexible version.
 fn put_compact_length(length: usize, out: &mut Writer) {
     put_varint(length + 1, out);
+}
+
+/// Appends the length of an array or of a byte field.
+#[inline]
+pub(crate) fn put_length(length: usize, encoding: Encoding, out: &mut Writer) {
+    if encoding.flexible {
+        put_compact_length(length, out);
+    } else {
+        out.put(&(length as i32).to_be_bytes());
+    }
+}
+
+#[inline]
+pub(crate) fn put_no_tags(encoding: Encoding, out: &mut Writer) {
+    if encoding.flexible {
+        out.put(&NO_TAGS);
+    }
 }
 
 /// Appends a tagged field.

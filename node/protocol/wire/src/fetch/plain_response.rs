@@ -7,7 +7,7 @@ use flowstone_schema::extensions::FETCH_PIPELINING;
 use flowstone_schema::{self as schema, Encoding, Field, Writer};
 use flowstone_types::Uuid;
 
-use super::{Few, NO_TAGS, put_compact_length, put_tag};
+use super::{Few, put_length, put_no_tags, put_tag};
 use crate::messages::{FetchResponse, TopicName};
 use crate::pipelining::Pipelining;
 use crate::{Api, EncodeError, ReplyTo, frame};
@@ -168,20 +168,6 @@ impl PlainPartition<'_> {
 }
 
 /// Appends the length of an array or of a byte field.
-fn put_length(length: usize, encoding: Encoding, out: &mut Writer) {
-    if encoding.flexible {
-        put_compact_length(length, out);
-    } else {
-        out.put(&(length as i32).to_be_bytes());
-    }
-}
-
-fn put_no_tags(encoding: Encoding, out: &mut Writer) {
-    if encoding.flexible {
-        out.put(&NO_TAGS);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
