@@ -127,7 +127,7 @@ ifeq ($(FLOWSTONED)$(MEASURE_CLUSTER),)
 endif
 
 bench: dist ## Flowstone beside Apache Kafka. HOSTS=a,b,c CLIENTS=d,e DRIVES=/mnt/nvme runs on your servers, and ROWS= chooses rows (benches/README.md).
-	@$(SETUP) python $(if $(MEASURE_CLUSTER),$(if $(OMB),jars),jars) $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)
+	@$(SETUP) python $(if $(MEASURE_CLUSTER),$(if $(OMB),jars),jars) $(if $(MEASURE_CLUSTER)$(HOSTS),,kcat) $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)
 	@if [ -z "$(MEASURE_CLUSTER)$(HOSTS)" ] && [ "$$(id -u)" = 0 ]; then $(SETUP) xfs network $(if $(FAULTS),,&& $(BUILD_FAULTS)); fi
 	@$(COMPARE) $(BENCH)
 

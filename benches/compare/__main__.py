@@ -22,7 +22,7 @@ import page
 import report
 import resume
 import scores
-from brokers import SIDES, as_packaged, running
+from brokers import SIDES, Kept, as_packaged, running
 from clients import ClientFailed, Feeder
 from connection import HostLost
 from description import described
@@ -45,6 +45,7 @@ class Bench:
         self.warm_windows_max = 14  # A broker that has not settled after 20 s goes on as it is, and its row says so.
         self.compile_seconds_max = 0 if options.quick else 120  # A JVM whose compilers are busy gets so long.
         self.feeder = Feeder(0 if options.hosts or options.cluster else options.feed_mib << 20)
+        self.kept = Kept()  # The broker of the wide rows.
         self.began = time.monotonic()
         self.title = ""
         self.round = 0
@@ -88,6 +89,7 @@ def one(bench, row, side, results):
         except HostLost:
             raise
         except Exception as failure:  # Whatever it was: the other rows are still to come, and the table says what failed.
+            bench.kept.close()
             results.failed(row, side, failure)
             bench.say(f"{title}: FAILED: {results.failures[-1]['failure']}")
             return
@@ -108,7 +110,10 @@ def in_turn(number, things):
 
 
 def sample_of(bench, row, side):
-    """Runs a row on a fresh broker. A row without a load starts its brokers itself."""
+    """Runs a row on a fresh broker, or on that of the wide row before. A row without a load starts its brokers itself."""
+    if row.shares_broker:
+        return row.run(bench, row, side, bench.kept.of(row.new, as_packaged(side.kind)), f"{row.name}-{time.monotonic_ns()}")
+    bench.kept.close()
     if not row.load:
         return row.run(bench, row, side)
     drive = drives.mounted(places.DATA, row.drive_ms) if row.drive_ms else contextlib.nullcontext()
@@ -136,7 +141,12 @@ def save(results, folder):
 def turns_of(options, rows):
     """Each row with each of its sides and the number of the round, in the order of the run."""
     sides = {row.name: [SIDES[name] for name in row.sides if name in options.brokers] for row in rows}
-    return [(row, side, number) for row in rows for number in range(min(options.rounds, row.rounds_max)) for side in in_turn(number, sides[row.name])]
+    alone = [row for row in rows if not row.shares_broker]
+    turns = [(row, side, number) for row in alone for number in range(min(options.rounds, row.rounds_max)) for side in in_turn(number, sides[row.name])]
+    for number in range(options.rounds):
+        for side in in_turn(number, list(SIDES.values())):
+            turns += [(row, side, number) for row in rows if row.shares_broker and side in sides[row.name]]
+    return turns
 
 
 def check_machine(options, daemons):
@@ -173,6 +183,7 @@ def run(bench, turns, results):
     searches = [turn for turn in turns if isinstance(turn[0].run, keyed.Search)]
     try:
         with contextlib.ExitStack() as stack:
+            stack.callback(bench.kept.close)
             if searches:
                 open_hosts(bench, searches, results, stack)
             for turn in turns:

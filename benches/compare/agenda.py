@@ -106,6 +106,7 @@ def hosts_of(fleet: Fleet) -> list[dict[str, object]]:
             "name": name,
             "roles": [role for role, servers in (("brokers", fleet.brokers), ("clients", fleet.clients)) if server in servers],
             "line": server.facts.line,
+            "lacks": fleet.lacks(server),
             "drives": [{"file_system": drive.file_system, "bare_mb_s": drive.bare_mb_s} for drive in server.drives],
         }
         for name, server in sorted(fleet.servers.items(), key=lambda item: (item[1] not in fleet.brokers, item[0]))

@@ -20,6 +20,8 @@ CACHED = "acknowledged from the page cache, no flush"
 MEMORY = "acknowledged from memory, no flush"
 
 PRETOUCH = {"flowstone.memory.pretouch": "true"}
+# A broker looks once a second whether a topic needs the cache.
+TOUCH_BEGINS_SECONDS = 1.5
 
 
 @dataclass(frozen=True)
@@ -46,8 +48,11 @@ class Kind:
 
     def await_memory(self, pids):
         """Returns once the broker has touched its memory, if it does that."""
+        if not PRETOUCH.items() <= self.settings.items():
+            return
+        time.sleep(TOUCH_BEGINS_SECONDS)
         before = 0
-        while PRETOUCH.items() <= self.settings.items() and (resident := measure.resident(pids)[0]) > before + (1 << 20):
+        while (resident := measure.resident(pids)[0]) > before + (1 << 20):
             before = resident
             time.sleep(0.5)
 
@@ -158,3 +163,23 @@ def running(broker):
         yield broker
     finally:
         remove(broker)
+
+
+class Kept:
+    """One running broker that several rows use in turn, so that a JVM warms up only once."""
+
+    def __init__(self):
+        self.stack = contextlib.ExitStack()
+        self.key = self.broker = None
+
+    def of(self, new_broker, kind):
+        """The broker of the last call if it is of the same making, and otherwise a new one."""
+        if self.key != (new_broker, kind):
+            self.close()
+            self.broker = self.stack.enter_context(running(new_broker(kind)))
+            self.key = new_broker, kind
+        return self.broker
+
+    def close(self):
+        self.key = self.broker = None
+        self.stack.close()

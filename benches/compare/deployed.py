@@ -11,6 +11,7 @@ from typing import Any
 
 import facts
 import nodes
+from brokers import TOUCH_BEGINS_SECONDS
 from clients import ClientFailed
 from connection import Host, HostError, HostLost, Program, in_parallel
 from fleets import Fleet
@@ -181,6 +182,7 @@ def systemd_scope(host: Host, node: nodes.Node) -> list[str]:
 def await_memory(broker: Broker) -> None:
     """Flowstone touches the memory of its cache after the start."""
     path = f"/proc/{broker.program.pid}/status"
+    time.sleep(TOUCH_BEGINS_SECONDS)
     before = 0
     while (resident := int(facts.field(broker.program.host.read(path).get(path, ""), "VmRSS").rstrip("kB") or 0)) > before + 1024:
         before = resident

@@ -74,6 +74,12 @@ class Fleet:
     def clients(self) -> list[Server]:
         return [self.servers[login.name] for login in self.needs.clients]
 
+    def lacks(self, server: Server) -> list[str]:
+        """What slows a side of this run on a host."""
+        of_flowstone = server.facts.lacks if self.needs.daemons else []
+        of_kafka = facts.lack_of_java(server.java) if self.needs.broker_jars else None
+        return [lack for lack in (*of_flowstone, of_kafka) if lack and self.has_brokers(server.host)]
+
     def require_connections(self) -> None:
         for host in self.hosts:
             if host.is_lost:
@@ -203,6 +209,8 @@ def opened(needs: Needs, say: Callable[[str], None]) -> Iterator[Fleet]:
         fleet.connect()
         for name, server in fleet.servers.items():
             say(f"{name} ({server.host.address}): {server.facts.line}")
+            for lack in fleet.lacks(server):
+                say(f"WARNING: {name}: {lack}")
         say("Copying the programs, and measuring the drives")
         fleet.equip()
         yield fleet

@@ -14,7 +14,7 @@ import topology
 from brokers import SIDES
 from connection import Login
 from harness import aiven
-from rows import ROWS
+from rows import ROWS, WIDE
 
 # The tour of five minutes.
 QUICK_ROWS = ["produce-16k", "one-record", "fetch-warm", "latency-1k", "start"]
@@ -108,7 +108,7 @@ def parser_of() -> argparse.ArgumentParser:
     names = [row.name for row in ROWS]
     parser = argparse.ArgumentParser(prog="make bench", description="Flowstone beside Apache Kafka. Rows: " + ", ".join(names))
     variable = os.environ.get
-    parser.add_argument("--rows", type=words, default=variable("ROWS") or None, help="some of them, by comma (ROWS=)")
+    parser.add_argument("--rows", type=words, default=variable("ROWS") or None, help="some of them, by comma; wide names one of each kind of work (ROWS=)")
     parser.add_argument("--brokers", type=words, default=variable("BROKERS") or None, help="sides, by comma (BROKERS=): " + ", ".join(SIDES))
     parser.add_argument("--rounds", type=int, default=variable("ROUNDS") or 0, help="rounds of every row (ROUNDS=)")
     parser.add_argument("--quick", action="store_true", help="one short round")
@@ -127,8 +127,8 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     options.step_seconds = options.step_seconds or (3 if options.quick else 10)
     options.warm_up_seconds = options.warm_up_seconds or (1 if options.quick else None)
-    options.rounds = options.rounds or (1 if options.quick or options.hosts else 3)
-    options.rows = options.rows or usual_rows(options)
+    options.rounds = options.rounds or (1 if options.quick or options.hosts or options.rows == ["wide"] else 3)
+    options.rows = [row for name in options.rows or usual_rows(options) for row in (WIDE if name == "wide" else [name])]
     options.brokers = options.brokers or usual_sides(options)
     if options.drives and not options.hosts:
         options.drives = [drive and os.path.realpath(drive) for drive in options.drives]

@@ -51,6 +51,8 @@ def render(documents: Sequence[Json]) -> str:
     for document in documents:
         parts += [warning("A round failed: {row}, {side}: {failure}".format(**failure)) for failure in document["failures"]]
     loads = scores.grouped(results, lambda it: it.samples[0]["title"])
+    lacks = (f"{host['name']}: {lack}" for document in documents for host in document["hosts"] for lack in host.get("lacks", ()))
+    parts += map(warning, dict.fromkeys(lacks))
     for load, of_load in loads.items():
         by_cores = scores.grouped(sorted(of_load, key=lambda it: it.samples[0]["cores"] or 0), lambda it: it.samples[0]["cores"])
         if len(by_cores) > 1:

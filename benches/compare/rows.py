@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 
 import brokers
 import clients
+import commands
 import compacted
 import coordinated
 import drives
@@ -22,6 +23,7 @@ import steady
 import tiered
 import volume
 import whole_machine
+import wide
 from steady import Fetch, Produce, Tool
 
 
@@ -80,6 +82,7 @@ class Row:
     new: object = brokers.new  # Makes the broker of a row with a load.
     seconds: float | None = None
     is_latency: bool = False
+    shares_broker: bool = False  # With the rows beside it that have the same `new`.
     drive_ms: float | None = None  # The broker of its load has a drive in memory with this latency.
     rounds_max: int = 9  # Fewer where a round takes minutes.
     agree: float = 0.05  # How far apart the windows of a warm broker may be.
@@ -502,6 +505,51 @@ ROWS = [
         limits=(Limit("avro_mb_s", 200, 400), Limit("protobuf_mb_s", 200, 400), Limit("json_mb_s", 80, 160)),
     ),
 ]
+
+
+def wide_row(name, title, load, at_least=1.5, aim=2, new=wide.new):
+    goals = (Goal("kafka", at_least, aim),)
+    return Row(f"wide-{name}", title, ("flowstone", "baseline", "kafka"), US_REQUEST, load, goals, new=new, shares_broker=True, agree=0.1, seconds=4)
+
+
+JSON = "produce 200 JSON records of 270 bytes"
+ROWS += [
+    wide_row("json", f"{JSON}, uncompressed", wide.ProduceJson(200, "none"), 1.7, 2.2),
+    *(wide_row(codec, f"{JSON}, with {codec}", wide.ProduceJson(200, codec), 1.8, 2.2) for codec in ("snappy", "lz4", "zstd")),
+    wide_row("gzip", f"{JSON}, with gzip", wide.ProduceJson(200, "gzip"), 2.3, 3),
+    wide_row("zstd-small", "produce 5 JSON records, with zstd", wide.ProduceJson(5, "zstd")),
+    wide_row("append-time", f"{JSON}, with lz4 and LogAppendTime", wide.ProduceJson(200, "lz4", {"message.timestamp.type": "LogAppendTime"}), 1.8, 2.2),
+    wide_row("recompress", f"{JSON}, with lz4 for compression.type=zstd", wide.ProduceJson(200, "lz4", {"compression.type": "zstd"}), 1.8, 2.2),
+    wide_row("by-time", "ListOffsets by time, in 200,000 uncompressed records", wide.SearchByTime(200_000, "none"), 1.5, 2.5),
+    wide_row("by-time-lz4", "ListOffsets by time, in 200,000 records with lz4", wide.SearchByTime(200_000, "lz4"), 1.5, 2.5),
+    wide_row("aborts", "a read_committed fetch of 500 aborted transactions", wide.ReadCommitted(500)),
+    wide_row("rebalance", "a rebalance of 500 members; all its requests count as one", wide.Rebalance(500)),
+    wide_row("ends-10", "ListOffsets of 10 ends", wide.Ends(10)),
+    wide_row("metadata-10", "Metadata of 10 partitions", wide.Metadata(10)),
+    wide_row("topics", "create and delete a topic of 10 partitions; all its requests count as one", wide.ChangeTopic(10)),
+    wide_row("ends", "ListOffsets of 3,000 ends", wide.Ends(3000), 1.5, 3),
+    wide_row("metadata", "Metadata of 3,000 partitions", wide.Metadata(3000), 3, 6),
+    wide_row("acls", "create and delete one ACL beside 20,000; both requests count as one", wide.ChangeAcl(20_000), new=wide.new_with_acls),
+    Row(
+        "commands-records",
+        "the command beside kcat: 1 million JSON lines of 270 bytes, into one partition and back",
+        ("flowstone", "baseline"),
+        Metric("ours_produce_us", "us/record of produce"),
+        run=commands.records,
+        extra=(Metric("kcat_produce_us", "of kcat -P"), Metric("ours_consume_us", "of consume"), Metric("kcat_consume_us", "of kcat -C")),
+    ),
+    Row(
+        "commands-30k",
+        "commands and a scrape, with 30,000 partitions on one broker",
+        ("flowstone", "baseline"),
+        Metric("list_seconds", "s of topics list"),
+        run=commands.many_partitions,
+        extra=(Metric("describe_seconds", "s of groups describe"), Metric("doctor_seconds", "s of doctor"), Metric("scrape_seconds", "s of a scrape")),
+        rounds_max=1,
+    ),
+]
+# What ROWS=wide runs.
+WIDE = ["tls-handshakes", "transactions", "compaction", *(row.name for row in ROWS if row.shares_broker)]
 
 LATENCY_1K = next(row for row in ROWS if row.name == "latency-1k")
 

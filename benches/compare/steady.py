@@ -1,5 +1,7 @@
 """Rows that are measured on one running broker: a load until three windows agree, then a measured window."""
 
+from dataclasses import replace
+
 import measure
 from clients import DEFAULT_BATCHES, MEGABYTES, VALUE_BYTES, Blast, ClientFailed, blast, fill, whole_run
 from jit import Compilers
@@ -17,6 +19,7 @@ class Load:
 
     partitions = 16
     writes = False
+    config = {}  # Of its topic.
 
     def start(self, broker, topic):
         raise NotImplementedError
@@ -79,7 +82,7 @@ class FanOut(Load):
 def window(bench, broker, clients, seconds):
     """One window: what was spent, and what the first client counted."""
     feeder = bench.feeder.pids
-    pids = [client.pid for client in clients] + feeder
+    pids = [client.pid for client in clients if client.pid] + feeder
     counts = clients[0].ask()
     for client in clients[1:]:
         client.ask()
@@ -104,7 +107,7 @@ def last_agree(costs: list[float | None], count: int, share: float) -> bool:
 def run(bench, row, side, broker, topic):
     """Creates the row's topic, warms up, measures, checks, deletes it. Returns the sample."""
     load = row.load
-    touched = create(broker, topic, load.partitions, side)
+    touched = create(broker, topic, load.partitions, replace(side, topic=side.topic | load.config))
     load.prepare(broker, topic)
     bench.feeder.fill()
     bench.feeder.order("rest" if row.is_latency else "give")

@@ -74,6 +74,33 @@ def test_a_rate_counts_only_if_the_drives_take_it_as_fast():
     assert search.stored_rate(100_000, late_share=0.01, write_back_seconds=3) == math.inf, "a slow flush of next to nothing"
 
 
+def host_texts(kernel="6.12.0", disabled=0, locked="unlimited", capabilities="0", seccomp=0):
+    return {
+        "/proc/meminfo": "MemTotal: 67108864 kB",
+        "/proc/self/status": f"Gid:\t5\t5\t5\t5\nGroups:\t7 8\nCapEff:\t{capabilities}\nSeccomp:\t{seccomp}\nSeccomp_filters:\t0",
+        "/proc/self/limits": f"Max open files  1024  4096  files\nMax locked memory  65536  {locked}  bytes",
+        "/proc/sys/kernel/osrelease": kernel,
+        "/proc/sys/kernel/io_uring_disabled": f"{disabled}\n",
+        "/proc/sys/kernel/io_uring_group": "-1\n",
+    }
+
+
+def test_a_host_that_slows_a_broker_is_recognised():
+    root = "1ffffffffff"
+    assert facts.lack_of_io_uring(host_texts()) is None
+    assert facts.lack_of_io_uring(host_texts(disabled=1, capabilities=root)) is None
+    assert facts.lack_of_io_uring(host_texts(disabled=1) | {"/proc/sys/kernel/io_uring_group": "8"}) is None
+    assert "is disabled" in facts.lack_of_io_uring(host_texts(disabled=1))
+    assert "is disabled" in facts.lack_of_io_uring(host_texts(disabled=2, capabilities=root))
+    assert "older than 6.1" in facts.lack_of_io_uring(host_texts(kernel="5.15.0-91-generic"))
+    assert "seccomp" in facts.lack_of_io_uring(host_texts(seccomp=2))
+    assert facts.lack_of_locked_memory(host_texts()) is None
+    assert facts.lack_of_locked_memory(host_texts(locked=8 << 20, capabilities=root)) is None
+    assert "only 8.0 MiB" in facts.lack_of_locked_memory(host_texts(locked=8 << 20))
+    assert facts.lack_of_java('openjdk version "25.0.1"') is None
+    assert "Java 17" in facts.lack_of_java('openjdk version "17.0.9"')
+
+
 def test_the_real_files_of_this_machine_are_understood():
     def texts(patterns):
         return {path: Path(path).read_text() for path in patterns if "*" not in path}

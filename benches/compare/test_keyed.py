@@ -365,3 +365,9 @@ def test_the_default_run_on_hosts_has_four_sides_and_takes_about_an_hour(monkeyp
 def test_wrong_options_are_refused(chosen, words):
     with pytest.raises(SystemExit, match="2"):
         chosen(words)
+
+
+def test_the_page_names_what_a_host_lacked():
+    found = document()
+    found["hosts"][0]["lacks"] = ["io_uring is disabled."]
+    assert "<b>: io_uring is disabled." in Parsed(found).text

@@ -32,9 +32,11 @@ impl Launch {
     pub fn run(self) -> Result<()> {
         set_parent_process_death_signal(Some(Signal::KILL))?;
         ensure!(getppid() == Pid::from_raw(self.parent), "the parent has ended");
-        // Kafka opens three files for each partition.
-        let maximum = getrlimit(Resource::Nofile).maximum;
-        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+        // Kafka opens three files for each partition. Flowstone's sends without a copy count as locked memory.
+        for resource in [Resource::Nofile, Resource::Memlock] {
+            let maximum = getrlimit(resource).maximum;
+            setrlimit(resource, Rlimit { current: maximum, maximum })?;
+        }
         if let Some(cgroup) = &self.cgroup {
             let joined = std::fs::write(cgroup.join("cgroup.procs"), "0");
             joined.with_context(|| format!("cannot enter {}", cgroup.display()))?;
