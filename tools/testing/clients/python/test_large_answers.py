@@ -1,6 +1,7 @@
 """Small requests with large answers, or with much to decompress, stay within the memory of a Flowstone broker (docs/memory.md)."""
 
 import contextlib
+import itertools
 import re
 import resource
 import selectors
@@ -36,10 +37,12 @@ def mib_of(node, name):
 
 
 def create_topics(client, names, partitions):
-    topics = array(string(name) + int32(partitions) + int16(1) + array([]) + array([]) for name in names)
-    reply = client.ask(wire.CREATE_TOPICS, 2, topics + int32(HANG_MS) + int8(0))
-    reply.int32()
-    assert {error for _, error, _ in reply.array(lambda: (reply.string(), reply.int16(), reply.string()))} == {0}
+    # One request may cause at most 10,000 metadata records.
+    for some in itertools.batched(names, 5000 // (partitions + 1), strict=False):
+        topics = array(string(name) + int32(partitions) + int16(1) + array([]) + array([]) for name in some)
+        reply = client.ask(wire.CREATE_TOPICS, 2, topics + int32(HANG_MS) + int8(0))
+        reply.int32()
+        assert {error for _, error, _ in reply.array(lambda reply=reply: (reply.string(), reply.int16(), reply.string()))} == {0}
     until(lambda: produce(client, names[-1], batch([b"first"]), partition=partitions - 1)[0] == 0)
 
 
