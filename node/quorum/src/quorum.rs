@@ -23,7 +23,7 @@ use flowstone_raft::{
 use flowstone_runtime::local::{self, Notify};
 use flowstone_runtime::{now, random_u64, sleep, spawn, wall_clock};
 use flowstone_store::{Log, StorageError, Store, Watcher};
-use flowstone_types::{Instant, LeaderEpoch, NodeId, Now, Offset};
+use flowstone_types::{Instant, LeaderEpoch, NodeId, Now, Offset, Timestamp};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::rc::{Rc, Weak};
@@ -392,6 +392,14 @@ impl MetadataQuorum {
         let raft = self.0.raft.borrow();
         let address = raft.leader_address().map(|(host, port)| Address { host, port });
         Leader { epoch: raft.epoch(), id: raft.leader(), address }
+    }
+
+    /// The offset and the time of the last applied batch, if the present leader has appended it and is another node.
+    pub fn last_append_of_other_leader(&self) -> Option<(Offset, Timestamp)> {
+        let raft = self.0.raft.borrow();
+        let last = self.0.last_committed.get().filter(|it| it.leader_epoch == raft.epoch())?;
+        let is_other = raft.leader().is_some_and(|id| id != self.0.me.id);
+        is_other.then_some((last.base_offset, last.max_timestamp))
     }
 
     /// Resolves when the leader changes, or this node becomes the active controller.

@@ -93,6 +93,8 @@ pub const DISTRUSTED: &str = "flowstone-distrusted";
 pub const CUT_ALLOWED: &str = "flowstone-cut-allowed";
 /// Shows after a crash which replicas of the broker were flushed. Kafka has no such file.
 pub const FLUSHED: &str = "flowstone-flushed";
+/// The time at which the node last ran. Kafka has no such file.
+pub const CLOCK: &str = "flowstone-clock";
 /// Marks the directory of a deleted topic's log that is kept for an undelete: see [`crate::KeptLog`]. Kafka has no such file.
 pub const KEPT: &str = "flowstone-kept";
 /// Locked in each log directory while a node runs, as in Kafka. Two processes on one directory would destroy its data.

@@ -57,7 +57,12 @@ pub fn diagnose_cluster(cluster: &ClusterFacts) -> Vec<Finding> {
 }
 
 /// The check and the advice for each kind of symptom.
-const SYMPTOMS: [(Kind, &str, &str); 8] = [
+const SYMPTOMS: &[(Kind, &str, &str)] = &[
+    (
+        Kind::ClockJump,
+        "clocks",
+        "Retention ignores the jump for an hour, and for as long as the active controller's clock differs. Compare `date` on the nodes, and correct the wrong clock. After a downtime of more than a day, this ends by itself.",
+    ),
     (
         Kind::Restarts,
         "restarts",

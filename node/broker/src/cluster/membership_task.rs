@@ -6,7 +6,9 @@ use super::controller_rpcs::ToController;
 use super::membership::interval;
 use super::stalls::slow_disks;
 use super::witness;
-use super::{controller_link, flushed_run, health, kept_logs, neighbours, quorum_task, standing};
+use super::{
+    clock, controller_link, flushed_run, health, kept_logs, neighbours, quorum_task, standing,
+};
 use crate::broker::Broker;
 use anyhow::bail;
 use flowstone_base::node::{ListenerPlan, Node};
@@ -20,7 +22,7 @@ use flowstone_metadata::features;
 use flowstone_metadata::records::{BrokerFeature, RegisterBrokerRecord};
 use flowstone_quorum::MetadataQuorum;
 use flowstone_replicas::strays;
-use flowstone_runtime::{deadline, now, sleep, spawn};
+use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
 use flowstone_shard::shard::Shard;
 use flowstone_store::LogDir;
 use flowstone_types::Uuid;
@@ -94,7 +96,9 @@ pub async fn join(broker: &Rc<Broker>, quorum: &MetadataQuorum) -> anyhow::Resul
     while !quorum.trusts_leader() && now() < until {
         sleep(FIRST_WAIT).await;
     }
+    let asked = wall_clock();
     register(broker).await?;
+    clock::compare_with_registration(broker, quorum, asked).await;
     if !node.config.roles.controller && quorum.shares_id_with_voter() {
         bail!(
             "a controller of the metadata quorum has node.id {} too: give this broker another node.id",

@@ -10,7 +10,7 @@ use super::systemd::{self, Event};
 use super::{full_disks, log_dirs, usage_file};
 use crate::broker::Broker;
 use crate::cluster::{
-    image_changes, membership_task, quorum_task, replica_dirs, stalls, token_sweep,
+    clock, image_changes, membership_task, quorum_task, replica_dirs, stalls, token_sweep,
 };
 use crate::coordinator::markers;
 use crate::coordinator::memory::CoordinatorMemory;
@@ -259,6 +259,7 @@ impl Boot {
             warn!("cannot connect to other brokers: {why}");
         }
         let policy = Source::load(&self.config).await?;
+        let last_run = clock::compare_with_last_run(&self.config).await;
         let audit = Writer::open(&self.config, &self.audit).await?;
         let metrics = http::open(&self.config, self.served, &tls).await?;
         let (listeners, plans) = listener::bind(&self.config).await?;
@@ -280,6 +281,9 @@ impl Boot {
         let broker = self.broker(LISTENER_SHARD, &node);
         started(Probe::of(&broker));
         spawn(serve_mail(Rc::clone(&broker), jobs));
+        if let Some(evidence) = last_run {
+            clock::tell_shards(&broker, evidence).await;
+        }
         let audit = audit.map(Writer::start);
         self.secure(&broker, tls).await;
         if let Some(policy) = policy {
@@ -391,6 +395,7 @@ impl Boot {
         announce(broker, metrics, registry.as_deref(), now().since(began));
         systemd::tell_of_serving(broker);
         audit_topic::start(broker);
+        clock::start(broker, &quorum);
         placement::task::start(broker, self.cpus.get().copied().unwrap_or(self.shards));
         spawn(systemd::keep_watchdog(Rc::clone(broker), Stage::Stopping));
         if self.served == Served::Dev && io::stdout().is_terminal() {

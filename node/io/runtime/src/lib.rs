@@ -55,7 +55,9 @@ mod yielder;
 pub mod sim;
 
 pub use file::{CachedWrite, DirEntry, File, OpenOptions, Space, fs, write_cached};
-pub use guarded_clock::guarded_clock;
+pub use guarded_clock::{
+    ClockEvidence, JUMP_MS_MIN, clock_jump, guarded_clock, note_clock_evidence,
+};
 pub use histogram::Histogram;
 pub use launch::{
     Host, Io, IoInUse, IoInterface, Limits, Plan, ProbeError, Topology, io_in_use, launch,

@@ -34,6 +34,10 @@ pub enum Kind {
     InvalidRecords = 10,
     /// Producers send more than a log directory can flush.
     FlushLimit = 11,
+    /// The broker's clock has jumped ahead, and is not believed yet.
+    ClockJump = 20,
+    /// A follower has saved committed records before it truncated its log.
+    SavedRecords = 21,
 }
 
 schema! {

@@ -34,6 +34,10 @@ pub struct Cluster {
     pub double: Member,
 }
 
+fn last_three(members: &[Member]) -> &[Member] {
+    &members[members.len().saturating_sub(3)..]
+}
+
 impl Cluster {
     /// Plays `story` with three controllers and three brokers. There is a topic with three replicas, and a record in it.
     pub fn with(story: impl AsyncFnOnce(Rc<Self>) + 'static) {
@@ -65,8 +69,19 @@ impl Cluster {
         Self::play(&world, members_with(&world, 6, true, &properties.concat(), || 1), story);
     }
 
+    /// The same with one node, and one replica.
+    pub fn alone(properties: &[&str], story: impl AsyncFnOnce(Rc<Self>) + 'static) {
+        let world = World::new(1);
+        Self::play(&world, members_with(&world, 1, true, &properties.concat(), || 2), story);
+    }
+
+    /// The last three nodes, or the only one.
+    pub fn last_brokers(&self) -> &[Member] {
+        last_three(&self.members)
+    }
+
     fn play(world: &World, members: Vec<Member>, story: impl AsyncFnOnce(Rc<Self>) + 'static) {
-        let double = members[3].replaced_by(world, world.machine("double"));
+        let double = last_three(&members)[0].replaced_by(world, world.machine("double"));
         let addresses = members.iter().map(|member| member.address(world)).collect();
         let cluster = Rc::new(Self { control: world.control(), members, addresses, double });
         let play = async move {
@@ -78,7 +93,8 @@ impl Cluster {
             }
             cluster.until("there is a topic", async |it| it.create("t").await).await;
             cluster.until("it takes a record", async |it| it.produce(10).await).await;
-            cluster.until("all are in sync", async |it| it.led().await.1.len() == 3).await;
+            let replicas = cluster.last_brokers().len();
+            cluster.until("all are in sync", async |it| it.led().await.1.len() == replicas).await;
             story(cluster).await;
         };
         traced(world.control(), || world.run(play));
@@ -99,11 +115,17 @@ impl Cluster {
 
     /// Asks the last broker once. `None` if it does not answer.
     pub async fn ask_last<R: Request>(&self, version: i16, request: &R) -> Option<R::Response> {
-        Client::connect(self.addresses[5], PATIENCE).await.ok()?.ask(version, request).await.ok()
+        Client::connect(*self.addresses.last()?, PATIENCE)
+            .await
+            .ok()?
+            .ask(version, request)
+            .await
+            .ok()
     }
 
     pub async fn create(&self, name: &str) -> bool {
-        let request = create_request(name, 1, 3, &[]).with_timeout_ms(1_000);
+        let replicas = self.last_brokers().len() as i16;
+        let request = create_request(name, 1, replicas, &[]).with_timeout_ms(1_000);
         let code = self.ask_last(5, &request).await.map(|it| code(it.topics[0].error_code));
         matches!(code, Some(ErrorCode::None | ErrorCode::TopicAlreadyExists))
     }

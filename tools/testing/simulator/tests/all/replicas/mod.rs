@@ -28,6 +28,7 @@ mod slow_requests;
 mod snapshots;
 mod transactions;
 mod undelete;
+mod wrong_clocks;
 
 use std::rc::Rc;
 use std::time::Duration;

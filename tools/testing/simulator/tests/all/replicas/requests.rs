@@ -57,7 +57,8 @@ impl Cluster {
         let end = now().after(LONG_PATIENCE);
         loop {
             let mut codes = Vec::new();
-            for broker in self.members[3..].iter().filter(|it| self.control.is_running(it.machine))
+            for broker in
+                self.last_brokers().iter().filter(|it| self.control.is_running(it.machine))
             {
                 let response = self.ask(broker.id, version, request).await;
                 match code(code_of(&response)) {

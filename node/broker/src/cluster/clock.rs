@@ -1,0 +1,132 @@
+//! Checks the wall clock against the node's last run, and against the clock of the active controller.
+//!
+//! Followers adopt the log start of their leader. So one broker that believes a wrong clock deletes the records of all replicas.
+//! This file only gathers evidence. [`guarded_clock`] decides by which time ages are judged.
+
+use crate::broker::Broker;
+use flowstone_config::Config;
+use flowstone_log::names;
+use flowstone_quorum::MetadataQuorum;
+use flowstone_runtime::{
+    ClockEvidence, JUMP_MS_MIN, clock_jump, fs, guarded_clock, note_clock_evidence, sleep, spawn,
+    wall_clock,
+};
+use flowstone_types::Timestamp;
+use std::future::ready;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+use tracing::{info, warn};
+
+/// A start that is later than this after the last run counts as a jump of the clock.
+const DOWNTIME_MS_MAX: i64 = 24 * 3_600_000;
+/// How often the time is stored. That is often enough for [`DOWNTIME_MS_MAX`].
+const STORE_EVERY: Duration = Duration::from_hours(1);
+/// How often a clock that has jumped is compared with the active controller's.
+const COMPARE_EVERY: Duration = Duration::from_secs(10);
+
+fn path(config: &Config) -> PathBuf {
+    Path::new(&config.metadata_dir).join(names::CLOCK)
+}
+
+/// Compares the clock with the time of the last run. The result holds for this shard at once, and [`tell_shards`] passes it on.
+pub async fn compare_with_last_run(config: &Config) -> Option<ClockEvidence> {
+    let path = path(config);
+    let bytes = fs::read(&path).await.ok()?;
+    let last = Timestamp(str::from_utf8(&bytes).ok()?.strip_suffix('\n')?.parse().ok()?);
+    let downtime_ms = wall_clock().0.saturating_sub(last.0);
+    if downtime_ms <= DOWNTIME_MS_MAX {
+        return None;
+    }
+    info!(
+        hours = downtime_ms / 3_600_000,
+        "by the system clock, this node has not run for over a day. That counts as a jump until another node's controller confirms the time. \
+         To trust the clock at once, stop the node and remove {}",
+        path.display()
+    );
+    note_clock_evidence(ClockEvidence::MayBe(last));
+    Some(ClockEvidence::MayBe(last))
+}
+
+/// Compares the clock with the controller's, once the own image has this broker's registration. `asked` is the wall clock before the request.
+pub async fn compare_with_registration(broker: &Broker, quorum: &MetadataQuorum, asked: Timestamp) {
+    let Some((_, appended)) = quorum.last_append_of_other_leader() else { return };
+    match lead_over(appended, asked, wall_clock()) {
+        Lead::Ahead => tell_shards(broker, ClockEvidence::MayBe(appended)).await,
+        Lead::None => tell_shards(broker, ClockEvidence::Confirmed).await,
+        Lead::Behind => {}
+    }
+}
+
+/// Gives evidence to all shards.
+pub async fn tell_shards(broker: &Broker, evidence: ClockEvidence) {
+    let note = move |_| {
+        note_clock_evidence(evidence);
+        ready(())
+    };
+    broker.on_all(note).await;
+}
+
+/// Stores the time from now on, and compares each jump with the controller's clock.
+pub fn start(broker: &Rc<Broker>, quorum: &MetadataQuorum) {
+    spawn(keep_stored(path(&broker.node.config)));
+    spawn(keep_comparing(Rc::clone(broker), quorum.clone()));
+}
+
+/// Stores the time that is believed. With the wall clock, a second start would trust a wrong clock.
+async fn keep_stored(path: PathBuf) {
+    loop {
+        let text = format!("{}\n", guarded_clock().0);
+        if let Err(error) = fs::write_atomic(&path, text.into_bytes()).await {
+            warn!(%error, "cannot write {}: the next start may misjudge the system clock", path.display());
+        }
+        sleep(STORE_EVERY).await;
+    }
+}
+
+async fn keep_comparing(broker: Rc<Broker>, quorum: MetadataQuorum) {
+    loop {
+        let before = quorum.last_append_of_other_leader();
+        sleep(COMPARE_EVERY).await;
+        let newer = quorum.last_append_of_other_leader().filter(|it| Some(*it) != before);
+        let Some((_, appended)) = newer.filter(|_| clock_jump().is_some()) else { continue };
+        let wall = wall_clock();
+        match lead_over(appended, wall, wall) {
+            Lead::Ahead => tell_shards(&broker, ClockEvidence::Contradicted).await,
+            Lead::None => tell_shards(&broker, ClockEvidence::Confirmed).await,
+            Lead::Behind => {}
+        }
+    }
+}
+
+/// How this node's clock differs from the controller's.
+#[derive(PartialEq, Eq, Debug)]
+enum Lead {
+    Ahead,
+    None,
+    /// That confirms nothing, because both clocks may be ahead.
+    Behind,
+}
+
+/// The controller has `appended` a batch between `earliest` and `latest` by this node's clock.
+const fn lead_over(appended: Timestamp, earliest: Timestamp, latest: Timestamp) -> Lead {
+    if earliest.0.saturating_sub(appended.0) > JUMP_MS_MIN {
+        Lead::Ahead
+    } else if appended.0.saturating_sub(latest.0) > JUMP_MS_MIN {
+        Lead::Behind
+    } else {
+        Lead::None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_registration_is_no_difference_of_the_clocks() {
+        let minute = |count: i64| Timestamp(count * 60_000);
+        let leads = [8, 9, 20, 31, 32].map(|at| lead_over(minute(at), minute(10), minute(30)));
+        assert_eq!(leads, [Lead::Ahead, Lead::None, Lead::None, Lead::None, Lead::Behind]);
+    }
+}

@@ -1,0 +1,77 @@
+//! Nodes that start with a clock that is ahead, by mistake or because they were off for long.
+
+use std::time::Duration;
+
+use super::cluster::Cluster;
+use flowstone_runtime::sleep;
+use flowstone_simulator::client::list_offsets_request;
+use flowstone_simulator::scenarios::cluster::{Member, ONE_REPLICA, SHORT_SESSIONS};
+
+const HOUR_MS: i64 = 3_600_000;
+/// Longer than the default retention.
+const MONTH_MS: i64 = 30 * 24 * HOUR_MS;
+/// Many checks of retention.
+const SETTLED: Duration = Duration::from_secs(15);
+
+impl Cluster {
+    async fn log_start(&self) -> i64 {
+        let request = list_offsets_request("t", 0, -2);
+        let listed = self.have_done(1, &request, |it| it.topics[0].partitions[0].error_code);
+        listed.await.topics[0].partitions[0].offset
+    }
+
+    /// Stops the nodes, sets their clocks ahead, and starts them again.
+    async fn restart_ahead(&self, members: &[Member], ms: i64) {
+        for member in members.iter().rev() {
+            member.stop(&self.control).await;
+            self.control.set_wall_clock_skew(member.machine, ms);
+        }
+        members.iter().for_each(|member| member.boot(&self.control));
+        sleep(SETTLED).await;
+    }
+}
+
+#[test]
+fn a_broker_that_starts_with_a_wrong_clock_deletes_nothing_while_the_controller_disagrees() {
+    for ahead_ms in [MONTH_MS, 5 * HOUR_MS] {
+        Cluster::with(async move |cluster| {
+            assert!(cluster.configure(2, "retention.ms", &HOUR_MS.to_string()).await);
+            cluster.restart_ahead(&cluster.members[3..4], ahead_ms).await;
+            cluster.place("t", &[4, 5, 6]).await;
+            sleep(SETTLED).await;
+            assert_eq!(cluster.log_start().await, 0, "{ahead_ms} ms ahead");
+        });
+    }
+}
+
+#[test]
+fn brokers_that_were_off_for_a_month_believe_their_clocks_at_once() {
+    Cluster::with(async |cluster| {
+        cluster.restart_ahead(&cluster.members, MONTH_MS).await;
+        assert_eq!(cluster.log_start().await, 1);
+    });
+}
+
+#[test]
+fn a_single_node_believes_a_start_after_a_month_one_hour_later() {
+    Cluster::alone(
+        &[SHORT_SESSIONS, ONE_REPLICA, "metadata.max.idle.interval.ms=0\n"],
+        async |cluster| {
+            for _ in 0..2 {
+                cluster.restart_ahead(&cluster.members, MONTH_MS).await;
+                assert_eq!(cluster.log_start().await, 0);
+            }
+            sleep(Duration::from_hours(1)).await;
+            assert_eq!(cluster.log_start().await, 1);
+        },
+    );
+}
+
+#[test]
+fn a_single_node_believes_a_start_within_a_day_at_once() {
+    Cluster::alone(&[SHORT_SESSIONS, ONE_REPLICA], async |cluster| {
+        assert!(cluster.configure(2, "retention.ms", &HOUR_MS.to_string()).await);
+        cluster.restart_ahead(&cluster.members, 20 * HOUR_MS).await;
+        assert_eq!(cluster.log_start().await, 1);
+    });
+}
