@@ -21,6 +21,7 @@ use crate::memberships::Memberships;
 use crate::moves::{Moves, Reason};
 use crate::mutations::{Allowance, Enforcement, MutationQuotas};
 use crate::partitions::Placer;
+use crate::recovered_logs::RecoveredLogs;
 use crate::sessions::{ConnectedBroker, ConnectionId, Sessions, Silence};
 use crate::slow_disks::SlowDisks;
 use alloc::collections::VecDeque;
@@ -148,6 +149,7 @@ pub struct Active {
     pub(crate) health: Health,
     pub(crate) slow_disks: SlowDisks,
     pub(crate) moves: Moves,
+    pub(crate) recovered_logs: RecoveredLogs,
     mutations: MutationQuotas,
     replay: Replay,
 }
@@ -249,6 +251,7 @@ impl<A> Controller<A> {
         }
         let mut active = Active {
             moves: Moves::new(),
+            recovered_logs: RecoveredLogs::default(),
             members: Memberships::of(&image),
             sessions: Sessions::new(&image, end, now),
             health: Health::default(),

@@ -133,6 +133,7 @@ impl<'a> Change<'a> {
         let (leader, unclean) = self.elect(&eligible, elr);
         if leader != before.leader {
             record.leader = leader.0;
+            self.active.recovered_logs.add_end(before, &mut record);
             if let Some(place) = eligible.iter().position(|node| *node == leader) {
                 eligible.remove(place);
                 self.isr = vec![leader];

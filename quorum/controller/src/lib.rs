@@ -36,6 +36,7 @@ mod mutations;
 mod partitions;
 mod placement;
 mod reassignments;
+mod recovered_logs;
 mod registry;
 mod repaired;
 mod schema_ids;
@@ -81,6 +82,7 @@ pub use mutations::{Allowance, Enforcement, MutationQuota, MutationQuotas, Mutat
 pub use partitions::{NewPartitions, Placer, create_partitions, create_partitions_within};
 pub use placement::{UsableBroker, place};
 pub use reassignments::{Reassigned, Reassignment, Target};
+pub use recovered_logs::lead_recovered_logs;
 pub use registry::{REGISTRY_OWNER_KEY, SCHEMAS_TOPIC, is_owned_by_registry};
 pub use repaired::{INSPECTED_INCARNATION, REPAIR_PENDING_KEY, mark_inspected};
 pub use schema_ids::{SCHEMA_IDS_GROUP, highest_schema_id, note_schema_id};

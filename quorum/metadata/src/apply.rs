@@ -334,6 +334,7 @@ fn partition_from(record: PartitionRecord) -> Result<Partition, ReplayError> {
         leader_epoch: LeaderEpoch(record.leader_epoch),
         partition_epoch: record.partition_epoch,
         recovering: recovering(record.leader_recovery_state)?,
+        recovered_ends: crate::recovered::read(&record.unknown_tags).unwrap_or_default(),
     })
 }
 
@@ -397,6 +398,9 @@ impl Partition {
         }
         if change.leader_recovery_state != -1 {
             after.recovering = recovering(change.leader_recovery_state)?;
+        }
+        if let Some(ends) = crate::recovered::read(&change.unknown_tags) {
+            after.recovered_ends = ends;
         }
         after.partition_epoch = self.partition_epoch + 1;
         Ok(after)

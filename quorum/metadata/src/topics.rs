@@ -3,10 +3,12 @@
 use crate::features::MetadataVersion;
 use crate::record::MetadataRecord;
 use crate::records::{PartitionRecord, TopicRecord};
+use crate::recovered::{self, RecoveredEnd};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use flowstone_schema::UnknownTags;
 use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet, Vector};
@@ -211,6 +213,8 @@ pub struct Partition {
     pub partition_epoch: i32,
     /// Whether the leader came from an unclean election and has not recovered yet.
     pub recovering: bool,
+    /// The leaders that began with a log that may have lost its end, the oldest first.
+    pub recovered_ends: Box<[RecoveredEnd]>,
 }
 
 impl Partition {
@@ -230,6 +234,7 @@ impl Partition {
             leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,
             recovering: false,
+            recovered_ends: Box::default(),
         }
     }
 
@@ -243,6 +248,8 @@ impl Partition {
     pub fn to_record(&self, id: PartitionId, version: MetadataVersion) -> PartitionRecord {
         let some = |nodes: &[NodeId]| (!nodes.is_empty()).then(|| raw(nodes));
         let told = version.partition_version();
+        let mut unknown_tags = UnknownTags::default();
+        recovered::write(&self.recovered_ends, &mut unknown_tags);
         PartitionRecord {
             partition_id: id.index,
             topic_id: id.topic,
@@ -257,7 +264,7 @@ impl Partition {
             directories: if told >= 1 { self.directories.to_vec() } else { Vec::new() },
             eligible_leader_replicas: if told >= 2 { some(&self.eligible) } else { None },
             last_known_elr: if told >= 2 { some(&self.last_known) } else { None },
-            ..PartitionRecord::default()
+            unknown_tags,
         }
     }
 }

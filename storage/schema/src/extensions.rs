@@ -72,6 +72,8 @@ extensions! {
         "The other brokers to which the broker has no connection.";
     REACHED_VOTERS = 10_001, "BrokerHeartbeat request",
         "The voters that have just answered the broker.";
+    RECOVERED_LOGS = 10_002, "BrokerHeartbeat request",
+        "The ends of the unflushed logs that the broker has recovered after a crash, while their partitions have no leader.";
     WANTS_REACHED_VOTERS = 10_000, "BrokerHeartbeat response",
         "The controller asks for the field above.";
     SUCCESSORS = 10_000, "AlterPartition request, partition",
@@ -100,6 +102,10 @@ extensions! {
         "A topic is soft-deleted, or its time for an undelete has expired.";
     HAND_OVER = 10_001, "NoOpRecord",
         "The controller asks the leaders of these partitions for their hand-over.";
+    RECOVERED_ENDS = 10_000, "PartitionRecord and PartitionChangeRecord",
+        "The leader epochs that began with a recovered log, and where that log ended.";
+    COMMITTED_IN_EPOCH = 10_000, "OffsetCommitValue",
+        "For a topic that is not flushed: the partition's leader epoch at the commit.";
     INSPECTED_EPOCH = 10_100, "RegisterBrokerRecord",
         "The broker epoch that a repair of the metadata has found on the broker's disks.";
 }

@@ -108,6 +108,7 @@ pub fn existing_offsets<'a>(
         partition,
         offset,
         leader_epoch,
+        in_epoch: None,
         metadata: metadata.map(str::to_owned),
     });
     let partitions: Vec<Commit> = commits.collect();

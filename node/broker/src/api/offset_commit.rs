@@ -6,6 +6,7 @@ use super::group_words::{code, committed_topic, existing_offsets, optional, text
 use super::handler::{Call, Changes, Fetching, Handler, Questions, Refused, Serve, response_to};
 use super::offset_resets;
 use crate::coordinator::group_calls::begin_commit;
+use crate::coordinator::recovered_ends;
 use flowstone_base::refusal::Refusal;
 use flowstone_coordinators::{Answer, CommitTopic, OffsetCommit, TopicResult};
 use flowstone_metadata::{Image, Topic};
@@ -84,7 +85,7 @@ fn check(
         Err(refusal) => vec![Err(refusal.code); request.topics.len()],
     };
     let topics = meant.iter().zip(&request.topics);
-    let commit = OffsetCommit {
+    let mut commit = OffsetCommit {
         version: client.version,
         group: text(&request.group_id),
         generation: request.generation_id_or_member_epoch,
@@ -94,6 +95,7 @@ fn check(
         retention_ms: request.retention_time_ms,
         topics: topics.filter_map(|(topic, asked)| existing((*topic).ok()?, asked)).collect(),
     };
+    recovered_ends::add_epochs(&broker.view, &mut commit.topics);
     (commit, unanswered(&meant, request))
 }
 

@@ -8,6 +8,7 @@ use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::broker::Broker;
 use crate::cluster::kept_logs;
 use crate::coordinator::group_calls::{fetch_offsets, partition_of};
+use crate::coordinator::recovered_ends;
 use flowstone_access::Question;
 use flowstone_coordinators::{
     Answer, Error, FetchTopic, FetchedOffset, FetchedTopic, OffsetFetch, Text,
@@ -74,6 +75,7 @@ impl Respond for OffsetFetchRequest {
                             && !kept_logs::reserves(&image, &topic.name)
                     });
                 }
+                recovered_ends::lower_offsets(&broker.view.image(), &mut topics);
                 tell(&image, version, found(group, topics), left_out)
             }
             Err(error @ (Error::NotCoordinator | Error::CoordinatorNotAvailable))
@@ -357,6 +359,7 @@ mod tests {
                 partition: 3,
                 offset: 7,
                 leader_epoch: 1,
+                in_epoch: None,
                 metadata: "note".to_owned(),
                 unchanged_since: None,
                 error: None,
@@ -424,6 +427,7 @@ mod tests {
                 partition: 0,
                 offset: 5,
                 leader_epoch: 1,
+                in_epoch: None,
                 metadata: String::new(),
                 unchanged_since: None,
                 error: None,

@@ -4,6 +4,7 @@ use super::group_words::{committed_topic, existing_offsets, optional, partition_
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
 use crate::broker::Broker;
 use crate::coordinator::group_calls::{ask_group_as, partition_of};
+use crate::coordinator::recovered_ends;
 use crate::transactions::calls;
 use flowstone_coordinators::{
     Answer, CommitTopic, OffsetCommit, Request, TopicResult, TxnOffsetCommit,
@@ -112,7 +113,7 @@ async fn commit(
     broker: &Rc<Broker>,
     request: &TxnOffsetCommitRequest,
     client: &Client,
-    topics: Vec<CommitTopic>,
+    mut topics: Vec<CommitTopic>,
 ) -> Result<Vec<TopicResult>, ErrorCode> {
     if topics.is_empty() {
         return Ok(Vec::new());
@@ -120,6 +121,7 @@ async fn commit(
     if request.group_id.is_empty() {
         return Err(ErrorCode::InvalidGroupId);
     }
+    recovered_ends::add_epochs(&broker.view, &mut topics);
     let version = client.version;
     let producer = calls::producer(request.producer_id, request.producer_epoch);
     let writer = Writer {

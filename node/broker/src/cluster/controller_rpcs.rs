@@ -140,6 +140,7 @@ impl ToController for BrokerHeartbeatRequest {
             quorum.reaches(id, heartbeat.epoch, reached);
         }
         let beat = |active: &mut Active| {
+            active.note_recovered_logs(id, heartbeat.epoch, &self.recovered_logs);
             let decision = active.heartbeat(&heartbeat)?;
             log_verdict(active, id);
             let was_fenced = active.image().brokers.get(&id).is_none_or(|broker| broker.fenced);

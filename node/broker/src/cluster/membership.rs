@@ -1,6 +1,7 @@
 //! The state of this broker's membership in the cluster.
 
 use flowstone_base::node::Node;
+use flowstone_controller::messages::RecoveredLog;
 use flowstone_runtime::local::Notify;
 use flowstone_types::{Instant, NodeId, Uuid, millis};
 use std::cell::{Cell, RefCell};
@@ -58,6 +59,8 @@ pub struct Membership {
     pub(super) wanted_run: RefCell<Option<FlushedRun>>,
     /// One of these two has changed.
     pub(super) run_changed: Notify,
+    /// The logs that may have lost their end in the last crash, until their partitions have an election.
+    pub(super) recovered_logs: RefCell<Vec<RecoveredLog>>,
 }
 
 /// A run of this broker in which every record was flushed before it counted as replicated.

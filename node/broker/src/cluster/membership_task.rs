@@ -7,7 +7,8 @@ use super::membership::interval;
 use super::stalls::slow_disks;
 use super::witness;
 use super::{
-    clock, controller_link, flushed_run, health, kept_logs, neighbours, quorum_task, standing,
+    clock, controller_link, flushed_run, health, kept_logs, neighbours, quorum_task,
+    recovered_logs, standing,
 };
 use crate::broker::Broker;
 use anyhow::bail;
@@ -131,6 +132,7 @@ async fn open_logs(broker: &Rc<Broker>, quorum: &MetadataQuorum) {
         tier.follow_topics(quorum, move || !broker.membership().is_replaced.get()).await;
     }
     quorum_task::open_logs(broker).await;
+    recovered_logs::find(broker).await;
     spawn(quorum.clone().bypass_hanging_disk());
 }
 
@@ -162,6 +164,7 @@ async fn join_alone(broker: &Rc<Broker>, quorum: &MetadataQuorum) -> anyhow::Res
     unfenced.response?;
     quorum.followed(unfenced.end).await;
     open_logs(broker, quorum).await;
+    recovered_logs::store_alone(broker, quorum).await?;
     broker.membership().is_ready.set(true);
     spawn(watch_for_others(Rc::clone(broker), quorum.clone()));
     Ok(())
@@ -506,6 +509,7 @@ fn heartbeat(broker: &Broker) -> BrokerHeartbeatRequest {
             .then(|| cordoned.map(LogDir::directory_id).collect()),
         unreachable_brokers: membership.unreachable(),
         reached_voters: Some(membership.reached_voters.borrow().iter().map(|id| id.0).collect()),
+        recovered_logs: recovered_logs::to_report(broker),
         ..BrokerHeartbeatRequest::default()
     }
 }

@@ -6,7 +6,7 @@
 //! | planned moves | `hand_overs` tells the leaders what the controller asks of them |
 //! | to the active controller | `controller_link` sends requests of this broker, and `forward` those of clients |
 //! | from other nodes | `node_apis` lists the requests, `node_requests` dispatches them to the quorum, `controller_rpcs` or `envelope` |
-//! | evidence for the controller | `neighbours` finds brokers whose process has ended, and `flushed_run` shows that a crash has lost nothing |
+//! | evidence for the controller | `neighbours` finds brokers whose process has ended, `flushed_run` shows that a crash has lost nothing, and `recovered_logs` tells where the other logs end |
 //! | when others may lead in its place | `standing` gathers the evidence, and tells the leaders on all shards one verdict |
 //! | before Kafka's timeouts | `stalls/` handles silent followers, slow disks, and a broker that is cut off |
 //! | before anything expires | `clock` checks the wall clock against the last run and the active controller |
@@ -44,6 +44,7 @@ pub mod pending_topics;
 pub mod producer_ids;
 pub mod quorum;
 pub mod quorum_task;
+mod recovered_logs;
 pub mod replica_dirs;
 pub mod stalls;
 mod standing;

@@ -6,6 +6,7 @@
 //! | `groups`, `transactions`, `share_states` | connect one pure core each |
 //! | `group_calls` | asks a group coordinator on any shard |
 //! | `commit_rounds` | gathers offset commits while records flow |
+//! | `recovered_ends` | lowers the offsets that lie beyond the end of a recovered log |
 //! | `markers` | sends and appends the markers that end transactions |
 
 pub mod all;
@@ -17,6 +18,7 @@ pub mod groups;
 mod log;
 pub mod markers;
 pub mod memory;
+pub mod recovered_ends;
 pub mod runtime;
 mod share_states;
 pub mod transactions;

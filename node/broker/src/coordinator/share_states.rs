@@ -1,6 +1,7 @@
 //! The share coordinators: connects `ShareStates` of node/rules/share to `runtime.rs`.
 
 use super::log::{NotAppended, Replay};
+use super::recovered_ends::epoch_to_store;
 use super::runtime::{Coordinator, Coordinators, Core, Unserved, time};
 use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
@@ -68,7 +69,16 @@ impl Shell {
         let exists = &|id: PartitionId| {
             image.topics.partition(id).is_some() || image.kept.undeletable(id.topic).is_some()
         };
-        decide(&mut Turn { now: time(), config, log: &mut Appender(self), exists })
+        decide(&mut Turn {
+            now: time(),
+            config,
+            log: &mut Appender(self),
+            exists,
+            unflushed_epoch: &|id| epoch_to_store(&self.context.view, id),
+            recovered_end_after: &|id, epoch| {
+                image.topics.partition(id)?.recovered_end_after(epoch)
+            },
+        })
     }
 
     async fn prune(self: Rc<Self>, Prune { before }: Prune) {
@@ -160,6 +170,7 @@ const fn code_of(error: Error) -> ErrorCode {
         Error::FencedLeaderEpoch => ErrorCode::FencedLeaderEpoch,
         Error::FencedStateEpoch => ErrorCode::FencedStateEpoch,
         Error::Full | Error::Unavailable => ErrorCode::CoordinatorNotAvailable,
+        Error::UnknownLeaderEpoch => ErrorCode::CoordinatorLoadInProgress,
         Error::NotCoordinator => ErrorCode::NotCoordinator,
     }
 }

@@ -5,7 +5,8 @@
 use super::ends::Wanted;
 use super::scrape::Scrape;
 use super::text::Series;
-use flowstone_coordinators::GroupFigures;
+use crate::coordinator::recovered_ends::valid_offset;
+use flowstone_coordinators::{GroupFigures, OffsetFigures};
 use flowstone_shard::counters::lag::{EndHistory, Unread};
 use flowstone_types::{Instant, NodeId, PartitionId};
 use std::sync::Arc;
@@ -129,7 +130,7 @@ impl Scrape {
         let mut wanted = Wanted::new();
         for (topic, offsets) in self.groups().flat_map(|group| &group.committed) {
             let Some(topic) = self.image.topics.named(topic) else { continue };
-            for (index, _) in offsets {
+            for OffsetFigures { partition: index, .. } in offsets {
                 let leader = topic.partition(*index).map_or(NodeId::NONE, |told| told.leader);
                 if leader != NodeId::NONE && leader != self.node.id {
                     let of_leader = wanted.entry(leader).or_default();
@@ -163,12 +164,12 @@ impl Scrape {
         for group in self.groups() {
             for (topic, offsets) in &group.committed {
                 // A commit of -1 means that the group has no offset.
-                let mut offsets = offsets.iter().filter(|(_, offset)| *offset >= 0).peekable();
-                if self.image.topics.named(topic).is_none() || offsets.peek().is_none() {
-                    continue;
-                }
+                let mut offsets = offsets.iter().filter(|it| it.offset >= 0).peekable();
+                let known = self.image.topics.named(topic).filter(|_| offsets.peek().is_some());
+                let Some(known) = known else { continue };
                 let ends = ends.get(topic);
-                let mut progress = offsets.map(|&(partition, offset)| {
+                let mut progress = offsets.map(|&OffsetFigures { partition, offset, in_epoch }| {
+                    let offset = valid_offset(known, partition, offset, in_epoch);
                     let end = ends.and_then(|ends| ends.get(&partition));
                     Progress { partition, offset, lag: end.map(|end| (end - offset).max(0)) }
                 });

@@ -344,6 +344,7 @@ fn committed(
     Committed {
         offset: one.offset,
         leader_epoch: one.leader_epoch,
+        in_epoch: one.in_epoch,
         metadata: one.metadata.as_deref().unwrap_or("").into(),
         at: now,
         unchanged_since: unchanged.map_or(now, |before| before.unchanged_since),
@@ -357,6 +358,7 @@ fn found_at(partition: i32, value: &Committed) -> FetchedOffset {
         partition,
         offset: value.offset,
         leader_epoch: value.leader_epoch,
+        in_epoch: value.in_epoch,
         metadata: value.metadata.to_string(),
         unchanged_since: Some(value.unchanged_since),
         error: None,
@@ -368,6 +370,7 @@ fn missing_at(partition: i32, error: Option<Error>) -> FetchedOffset {
         partition,
         offset: -1,
         leader_epoch: -1,
+        in_epoch: None,
         metadata: String::new(),
         unchanged_since: None,
         error,

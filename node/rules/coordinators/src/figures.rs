@@ -4,6 +4,7 @@ use crate::groups::Groups;
 use crate::request::Text;
 use alloc::vec::Vec;
 use core::ops::Bound;
+use flowstone_types::LeaderEpoch;
 
 /// What metrics tell of one group.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -16,8 +17,19 @@ pub struct GroupFigures {
     pub state: &'static str,
     /// How many members it has.
     pub members: usize,
-    /// The offsets that it committed and that no crash can take back: by topic, each with its partition.
-    pub committed: Vec<(Text, Vec<(i32, i64)>)>,
+    /// The offsets that it committed and that no crash can take back, by topic.
+    pub committed: Vec<(Text, Vec<OffsetFigures>)>,
+}
+
+/// One committed offset.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OffsetFigures {
+    /// The partition's index.
+    pub partition: i32,
+    /// The next offset to read.
+    pub offset: i64,
+    /// See [`Commit::in_epoch`](crate::Commit::in_epoch).
+    pub in_epoch: Option<LeaderEpoch>,
 }
 
 impl Groups {
@@ -34,7 +46,11 @@ impl Groups {
         });
         let figures = groups.map(|(id, group)| {
             let committed = group.offsets.all_durable().map(|(topic, partitions)| {
-                let offsets = partitions.into_iter().map(|(partition, it)| (partition, it.offset));
+                let offsets = partitions.into_iter().map(|(partition, it)| OffsetFigures {
+                    partition,
+                    offset: it.offset,
+                    in_epoch: it.in_epoch,
+                });
                 (topic.clone(), offsets.collect())
             });
             GroupFigures {

@@ -73,7 +73,7 @@ pub use consumer::{
     TopicPartitions, topic_hash,
 };
 pub use error::{Error, Failure, Refusal, wire_code};
-pub use figures::GroupFigures;
+pub use figures::{GroupFigures, OffsetFigures};
 pub use groups::{Batching, Effect, Groups, Input, RequestId};
 pub use load::{Loading, ReplayError, Replayed};
 pub use modern::{Assignment, AssignmentJob};

@@ -12,12 +12,14 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound;
 use flowstone_state_memory::{entry_bytes, node_bytes, text_bytes};
-use flowstone_types::{ProducerId, Timestamp, Uuid};
+use flowstone_types::{LeaderEpoch, ProducerId, Timestamp, Uuid};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Committed {
     pub offset: i64,
     pub leader_epoch: i32,
+    /// See [`Commit::in_epoch`](crate::Commit::in_epoch).
+    pub in_epoch: Option<LeaderEpoch>,
     pub metadata: Box<str>,
     /// When it was committed.
     pub at: Timestamp,

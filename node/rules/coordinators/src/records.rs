@@ -1,4 +1,5 @@
-//! The records of offsets and classic groups in `__consumer_offsets`. They are byte for byte Kafka's.
+//! The records of offsets and classic groups in `__consumer_offsets`. They are byte for byte Kafka's, except for one tagged field
+//! in the offsets of topics that are not flushed.
 //!
 //! Separate because this is a disk format. A key is its type (i16) and a body of version 0. A value is its
 //! version (i16) and a body. A record without a value is a tombstone. Records are written in the versions that
@@ -10,8 +11,9 @@ use crate::request::Text;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use flowstone_schema::extensions::COMMITTED_IN_EPOCH;
 use flowstone_schema::{Message, schema};
-use flowstone_types::{Timestamp, Uuid};
+use flowstone_types::{LeaderEpoch, Timestamp, Uuid};
 
 /// A record to append. A tombstone has no value.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -166,7 +168,7 @@ pub(crate) fn group_tombstone(id: &Text) -> Record {
 
 /// The record of an offset.
 pub(crate) fn offset(key: &OffsetKey, committed: &Committed) -> Record {
-    let value = OffsetCommitValue {
+    let mut value = OffsetCommitValue {
         offset: committed.offset,
         leader_epoch: committed.leader_epoch,
         metadata: committed.metadata.to_string(),
@@ -176,6 +178,11 @@ pub(crate) fn offset(key: &OffsetKey, committed: &Committed) -> Record {
         ..OffsetCommitValue::default()
     };
     let version = if committed.expires_at.is_some() { OFFSET_VERSION_WITH_EXPIRY } else { 4 };
+    // The version with an expiry has no tagged fields.
+    if let Some(epoch) = committed.in_epoch.filter(|_| committed.expires_at.is_none()) {
+        let field = Bytes::copy_from_slice(&epoch.0.to_be_bytes());
+        value.unknown_tags.insert(COMMITTED_IN_EPOCH, field);
+    }
     Record { key: offset_key(key), value: Some(versioned(&value, version)) }
 }
 
@@ -219,9 +226,11 @@ pub(crate) fn versioned<M: Message>(value: &M, version: i16) -> Bytes {
 
 impl OffsetCommitValue {
     pub(crate) fn committed(&self) -> Committed {
+        let field = self.unknown_tags.get(COMMITTED_IN_EPOCH).and_then(|it| it.first_chunk());
         Committed {
             offset: self.offset,
             leader_epoch: self.leader_epoch,
+            in_epoch: field.map(|bytes| LeaderEpoch(i32::from_be_bytes(*bytes))),
             metadata: self.metadata.as_str().into(),
             at: Timestamp(self.commit_timestamp),
             unchanged_since: Timestamp(self.commit_timestamp),

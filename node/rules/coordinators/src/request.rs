@@ -13,7 +13,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use flowstone_messages::streams::DescribedStreamsGroup;
-use flowstone_types::{ProducerId, Timestamp, Uuid};
+use flowstone_types::{LeaderEpoch, ProducerId, Timestamp, Uuid};
 
 /// An id or name. It is stored once and shared.
 pub type Text = Arc<str>;
@@ -293,6 +293,8 @@ pub struct Commit {
     pub offset: i64,
     /// Epoch of the last record read. -1 if it is unknown.
     pub leader_epoch: i32,
+    /// The partition's present leader epoch, if its log can lose its end. It is stored, and returned with the offset.
+    pub in_epoch: Option<LeaderEpoch>,
     /// The client's own note.
     pub metadata: Option<String>,
 }
@@ -363,6 +365,8 @@ pub struct FetchedOffset {
     pub offset: i64,
     /// Epoch of the last record read, or -1.
     pub leader_epoch: i32,
+    /// See [`Commit::in_epoch`].
+    pub in_epoch: Option<LeaderEpoch>,
     /// The client's own note.
     pub metadata: String,
     /// When the group has first committed this offset.

@@ -18,7 +18,7 @@ use flowstone_schema::Message;
 use flowstone_state_memory::{
     Charge, ItemKind, Owner, Sender, StateMemory, entry_bytes, text_bytes,
 };
-use flowstone_types::{Instant, Now, Offset, PartitionId};
+use flowstone_types::{Instant, LeaderEpoch, Now, Offset, PartitionId};
 
 /// Batches in the state of one share partition. That is three times what a leader has in flight at most.
 pub const BATCHES_MAX: usize = 100_000;
@@ -56,6 +56,10 @@ pub struct Turn<'a> {
     pub log: &'a mut dyn Log,
     /// Whether the cluster has a partition.
     pub exists: &'a dyn Fn(PartitionId) -> bool,
+    /// The present leader epoch of a partition, if its log can lose its end.
+    pub unflushed_epoch: &'a dyn Fn(PartitionId) -> Option<LeaderEpoch>,
+    /// The lowest end of the recovered logs with which a partition's leaders began after this epoch.
+    pub recovered_end_after: &'a dyn Fn(PartitionId, LeaderEpoch) -> Option<Offset>,
 }
 
 /// A request about one share partition.
@@ -118,6 +122,9 @@ pub enum Error {
         "__share_group_state takes no writes: a disk is full, or too few replicas are in sync."
     )]
     Unavailable,
+    /// COORDINATOR_LOAD_IN_PROGRESS.
+    #[error("The share coordinator does not know this leader epoch yet.")]
+    UnknownLeaderEpoch,
     /// NOT_COORDINATOR.
     #[error("This broker is not the share coordinator.")]
     NotCoordinator,
@@ -160,6 +167,12 @@ impl Entry {
 
 fn owner(key: &Key) -> Owner<'_> {
     Owner { kind: ItemKind::SharePartition, name: &key.group, sender: Sender::BROKER }
+}
+
+/// Removes the state of records that the log has lost since the last leader read it. Returns whether there was any.
+fn forget_lost_records(key: &Key, stored: &mut StoredState, turn: &Turn<'_>) -> bool {
+    let end = (turn.recovered_end_after)(key.partition, LeaderEpoch(stored.leader_epoch));
+    end.is_some_and(|end| stored.truncate(end.0))
 }
 
 /// The coordinator of one partition of `__share_group_state`.
@@ -248,7 +261,15 @@ impl ShareStates {
                 self.initialize(key, state_epoch, start_offset, turn)?;
             }
             Operation::Read { leader_epoch } => {
-                let stored = self.of_leader(key, leader_epoch)?.clone();
+                let mut stored = self.of_leader(key, leader_epoch)?.clone();
+                // The election of that leader may tell of a recovered end.
+                if (turn.unflushed_epoch)(key.partition).is_some_and(|it| it.0 < leader_epoch) {
+                    return Err(Error::UnknownLeaderEpoch);
+                }
+                // An update cannot lower the start offset.
+                if forget_lost_records(key, &mut stored, turn) {
+                    self.snapshot(key, stored.clone(), turn)?;
+                }
                 // Also written if the epoch is the same. A coordinator that was replaced cannot commit the record, so it
                 // cannot answer with an old state.
                 if leader_epoch != ANY_EPOCH {
@@ -278,7 +299,9 @@ impl ShareStates {
             Operation::Delete | Operation::Summary => {}
         }
         let summary = |entry: &Entry| StoredState { batches: Vec::new(), ..entry.stored };
-        Ok(self.entries.get(key).map_or_default(summary))
+        let mut summary = self.entries.get(key).map_or_default(summary);
+        forget_lost_records(key, &mut summary, turn);
+        Ok(summary)
     }
 
     fn of_leader(&self, key: &Key, leader_epoch: i32) -> Result<&StoredState, Error> {
@@ -311,8 +334,15 @@ impl ShareStates {
             Some(_) | None => {}
         }
         let complete_count = if start_offset == NO_OFFSET { -1 } else { 0 };
-        let stored =
-            StoredState { state_epoch, start_offset, complete_count, ..StoredState::default() };
+        // The records that earlier leaders have lost do not concern this start offset.
+        let leader_epoch = (turn.unflushed_epoch)(key.partition).map_or(0, |it| it.0);
+        let stored = StoredState {
+            state_epoch,
+            leader_epoch,
+            start_offset,
+            complete_count,
+            batches: Vec::new(),
+        };
         self.snapshot(key, stored, turn)
     }
 

@@ -74,6 +74,22 @@ impl StoredState {
         self.complete_count = update.complete_count;
         self.batches = combine(self.batches.iter().chain(&update.batches), self.start_offset);
     }
+
+    /// Forgets the records from `end` on, whose offsets other records get. Returns whether that changes the state.
+    pub(crate) fn truncate(&mut self, end: i64) -> bool {
+        if self.start_offset <= end && self.batches.iter().all(|it| it.last_offset < end) {
+            return false;
+        }
+        self.start_offset = self.start_offset.min(end);
+        self.batches.retain(|it| it.first_offset < end);
+        if let Some(last) = self.batches.last_mut() {
+            last.last_offset = last.last_offset.min(end - 1);
+        }
+        let done = self.batches.iter().filter(|it| it.is_done());
+        let count = done.map(|it| it.last_offset.saturating_sub(it.first_offset).saturating_add(1));
+        self.complete_count = i32::try_from(count.fold(0, i64::saturating_add)).unwrap_or(-1);
+        true
+    }
 }
 
 /// Sorts and merges batches, and cuts them at `start`. A record that is done stays so. Otherwise, as in Kafka, the higher

@@ -18,7 +18,7 @@ pub use producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
 pub use registration::{
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
     BrokerRegistrationResponse, ControllerRegistrationRequest, ControllerRegistrationResponse,
-    RegisteredFeature, RegisteredListener,
+    RecoveredLog, RegisteredFeature, RegisteredListener,
 };
 
 use flowstone_schema::answered;

@@ -84,6 +84,20 @@ schema! {
         unreachable_brokers: Vec<i32> [tag(extensions::UNREACHABLE_BROKERS)],
         /// The voters that have just answered it. Empty unless the controller has asked for that.
         reached_voters: Option<Vec<i32>> [tag(extensions::REACHED_VOTERS)],
+        /// The logs that may have lost their end in a crash, of the partitions that have no leader.
+        recovered_logs: Vec<RecoveredLog> [tag(extensions::RECOVERED_LOGS)],
+    }
+
+    /// A log that was not flushed when its broker crashed.
+    struct RecoveredLog {
+        /// The id of its topic.
+        topic_id: Uuid,
+        /// The index of its partition.
+        partition_index: i32,
+        /// The partition's leader epoch when the log was opened.
+        leader_epoch: i32,
+        /// Its log end offset after the recovery.
+        end: i64,
     }
 
     /// Answers [`BrokerHeartbeatRequest`].

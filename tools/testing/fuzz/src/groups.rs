@@ -266,6 +266,7 @@ impl Life {
                         partition: number(input),
                         offset: long(input),
                         leader_epoch: number(input),
+                        in_epoch: None,
                         metadata: maybe(input).map(|text| text.to_string()),
                     }),
                 }),

@@ -116,7 +116,8 @@ impl Broker {
 
     /// Commits an offset of group "g".
     async fn commit(&self) -> Option<Error> {
-        let one = Commit { partition: 0, offset: 7, leader_epoch: -1, metadata: None };
+        let one =
+            Commit { partition: 0, offset: 7, leader_epoch: -1, in_epoch: None, metadata: None };
         let topic = CommitTopic { name: "t".into(), id: Uuid::ZERO, partitions: vec![one] };
         let request = Request::Commit(OffsetCommit {
             version: 8,

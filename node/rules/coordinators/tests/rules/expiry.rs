@@ -146,7 +146,13 @@ fn the_clean_up_goes_in_steps() {
     let count = 2 * CLEANUP_RECORDS_MAX as i32 + 10;
     let mut request = commit(GROUP, "t", 1);
     request.topics[0].partitions = (0..count)
-        .map(|partition| Commit { partition, offset: 1, leader_epoch: -1, metadata: None })
+        .map(|partition| Commit {
+            partition,
+            offset: 1,
+            leader_epoch: -1,
+            in_epoch: None,
+            metadata: None,
+        })
         .collect();
     c.commit(request);
     c.prompt = false;
@@ -222,7 +228,13 @@ fn deleting_a_widely_read_topic_goes_in_steps() {
     for group in 0..groups {
         let mut request = commit(&format!("g{group}"), "t", 1);
         request.topics[0].partitions = (0..partitions)
-            .map(|partition| Commit { partition, offset: 1, leader_epoch: -1, metadata: None })
+            .map(|partition| Commit {
+                partition,
+                offset: 1,
+                leader_epoch: -1,
+                in_epoch: None,
+                metadata: None,
+            })
             .collect();
         c.ask(Request::Commit(request));
     }
@@ -247,7 +259,13 @@ fn a_refused_clean_up_is_tried_after_the_interval() {
         let mut c = Coordinator::new();
         let mut request = commit(GROUP, "t", 1);
         request.topics[0].partitions = (0..count)
-            .map(|partition| Commit { partition, offset: 1, leader_epoch: -1, metadata: None })
+            .map(|partition| Commit {
+                partition,
+                offset: 1,
+                leader_epoch: -1,
+                in_epoch: None,
+                metadata: None,
+            })
             .collect();
         c.commit(request);
         c.prompt = false;

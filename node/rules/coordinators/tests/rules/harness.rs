@@ -454,7 +454,13 @@ pub fn commit(group: &str, topic: &str, offset: i64) -> OffsetCommit {
         topics: vec![CommitTopic {
             name: topic.into(),
             id: TOPIC_ID,
-            partitions: vec![Commit { partition: 0, offset, leader_epoch: -1, metadata: None }],
+            partitions: vec![Commit {
+                partition: 0,
+                offset,
+                leader_epoch: -1,
+                in_epoch: None,
+                metadata: None,
+            }],
         }],
     }
 }

@@ -38,7 +38,13 @@ const WAYS: [fn(&str) -> Request; 10] = [
     |id| Request::Commit(commit(id, "t", 1)),
     |id| {
         let mut request = commit(id, "t", 1);
-        let one = |partition| Commit { partition, offset: 1, leader_epoch: -1, metadata: None };
+        let one = |partition| Commit {
+            partition,
+            offset: 1,
+            leader_epoch: -1,
+            in_epoch: None,
+            metadata: None,
+        };
         request.topics[0].partitions = (0..50).map(one).collect();
         Request::Commit(request)
     },

@@ -3,7 +3,7 @@
 use crate::harness::{Coordinator, GROUP, TOPIC_ID, commit, commit_by, fetch, join, now};
 use flowstone_coordinators::{
     Answer, Commit, Config, Error, FetchedOffset, Input, Loading, OffsetCommit, OffsetDelete,
-    OffsetFetch, PartitionResult, Request, TopicResult, WriteId,
+    OffsetFetch, OffsetFigures, PartitionResult, Request, TopicResult, WriteId,
 };
 use flowstone_types::Uuid;
 
@@ -119,6 +119,7 @@ fn too_much_metadata_fails_its_partition() {
         partition,
         offset: 1,
         leader_epoch: -1,
+        in_epoch: None,
         metadata: Some(metadata),
     };
     let mut request = commit(GROUP, "t", 0);
@@ -206,6 +207,7 @@ fn all_offsets_of_a_group() {
         partition: 3,
         offset: 6,
         leader_epoch: 2,
+        in_epoch: None,
         metadata: Some("note".into()),
     });
     assert_eq!(c.commit(request), None);
@@ -217,6 +219,7 @@ fn all_offsets_of_a_group() {
         partition,
         offset,
         leader_epoch,
+        in_epoch: None,
         metadata: metadata.into(),
         unchanged_since: Some(now(0).wall),
         error: None,
@@ -323,7 +326,8 @@ fn figures_come_in_steps_of_whole_groups() {
     // A group and its two offsets count as 3.
     let step = c.groups.figures_after(None, 4);
     assert_eq!(step.iter().map(|group| &*group.id).collect::<Vec<_>>(), ["a", "b"]);
-    assert_eq!(step[0].committed, [("t".into(), vec![(0, 1)]), ("u".into(), vec![(0, 2)])]);
+    let first = |offset| vec![OffsetFigures { partition: 0, offset, in_epoch: None }];
+    assert_eq!(step[0].committed, [("t".into(), first(1)), ("u".into(), first(2))]);
     let rest = c.groups.figures_after(Some(&step[1].id), 4);
     assert_eq!(rest.iter().map(|group| &*group.id).collect::<Vec<_>>(), ["c"]);
     assert_eq!(c.groups.figures_after(Some(&rest[0].id), 4), []);

@@ -35,7 +35,8 @@ fn one(
     let mut request = commit(group, topic, offset);
     request.topics[0].id = id;
     let metadata = Some(metadata.into());
-    request.topics[0].partitions = vec![Commit { partition, offset, leader_epoch, metadata }];
+    request.topics[0].partitions =
+        vec![Commit { partition, offset, leader_epoch, in_epoch: None, metadata }];
     request
 }
 

@@ -3,6 +3,7 @@
 use crate::harness::*;
 use flowstone_share::{Error, NO_OFFSET, Operation};
 use flowstone_state_memory::StateMemory;
+use flowstone_types::{LeaderEpoch, Offset};
 use std::fmt::Write;
 
 /// `tests/golden/Golden.java` made the file with Kafka's classes.
@@ -167,4 +168,32 @@ fn only_new_share_partitions_are_refused_for_memory() {
     c.ask(0, Operation::Delete).unwrap();
     c.ask(100, initialize()).unwrap();
     assert_eq!(memory.usage().bytes, before);
+}
+
+#[test]
+fn the_state_of_records_that_a_log_has_lost_is_forgotten_once() {
+    // The stored start offset, and the state after the log has lost the records from 100 on.
+    for (start, after) in [(300, (100, vec![])), (50, (50, vec![batch(90, 99, 2, 1)]))] {
+        let mut sut = Coordinator::default();
+        sut.initialize(0, 1, 0);
+        sut.ask(0, write(1, 0, start, &[batch(90, 120, 2, 1), batch(310, 320, 2, 1)])).unwrap();
+        sut.recovered = Some((LeaderEpoch(2), Offset(100)));
+        assert_eq!(sut.ask(0, Operation::Summary).unwrap().start_offset, after.0);
+        assert_eq!(sut.ask(0, Operation::Read { leader_epoch: 3 }), Err(Error::UnknownLeaderEpoch));
+        let read = sut.ask(0, Operation::Read { leader_epoch: 2 }).unwrap();
+        assert_eq!((read.start_offset, read.batches), after);
+        sut.reload();
+        let read = sut.peek(0).unwrap();
+        assert_eq!((read.start_offset, read.batches), after);
+        sut.ask(0, write(1, 2, 200, &[])).unwrap();
+        assert_eq!(sut.ask(0, Operation::Read { leader_epoch: 2 }).unwrap().start_offset, 200);
+    }
+}
+
+#[test]
+fn a_reset_after_the_loss_of_records_stays() {
+    let recovered = Some((LeaderEpoch(2), Offset(100)));
+    let mut sut = Coordinator { recovered, ..Coordinator::default() };
+    sut.initialize(0, 1, 500);
+    assert_eq!(sut.ask(0, Operation::Read { leader_epoch: 2 }).unwrap().start_offset, 500);
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use flowstone_share::{
     Config, Error, Key, Limits, Log, Operation, ShareStates, StateBatch, StoredState, Turn, Update,
 };
-use flowstone_types::{Instant, Now, Offset, PartitionId, Timestamp, Uuid};
+use flowstone_types::{Instant, LeaderEpoch, Now, Offset, PartitionId, Timestamp, Uuid};
 use std::time::Duration;
 
 pub const LIMITS: Limits = Limits {
@@ -64,6 +64,8 @@ pub struct Coordinator {
     pub core: ShareStates,
     pub log: MemoryLog,
     pub is_topic_deleted: bool,
+    /// The present leader epoch, which began with a recovered log, and the end of that log.
+    pub recovered: Option<(LeaderEpoch, Offset)>,
 }
 
 impl Coordinator {
@@ -71,7 +73,16 @@ impl Coordinator {
         let config = Config { updates_per_snapshot: 2, prune_interval: Duration::from_mins(5) };
         let now = Now { clock: at(0), wall: Timestamp(1_000) };
         let exists = !self.is_topic_deleted;
-        act(&mut self.core, &mut Turn { now, config, log: &mut self.log, exists: &|_| exists })
+        let recovered = self.recovered;
+        let mut turn = Turn {
+            now,
+            config,
+            log: &mut self.log,
+            exists: &|_| exists,
+            unflushed_epoch: &|_| recovered.map(|(epoch, _)| epoch),
+            recovered_end_after: &|_, after| recovered.filter(|it| it.0 > after).map(|it| it.1),
+        };
+        act(&mut self.core, &mut turn)
     }
 
     pub fn ask(&mut self, index: i32, operation: Operation) -> Result<StoredState, Error> {

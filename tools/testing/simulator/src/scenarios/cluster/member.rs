@@ -128,6 +128,11 @@ impl Member {
         self.witness.allow_loss(topic);
     }
 
+    /// Ends the witness's checks, before a disk loses committed records without an unclean election.
+    pub fn dismiss_witness(&self) {
+        self.witness.dismiss();
+    }
+
     /// Another machine with the same node id, and an empty disk. Only for brokers that are no controllers.
     #[must_use]
     pub fn replaced_by(&self, world: &World, machine: MachineId) -> Self {

@@ -7,6 +7,7 @@ mod consumer_groups;
 mod control_plane;
 mod data_path;
 mod health;
+mod lost_ends;
 mod membership;
 mod offset_commits;
 mod old_metadata;

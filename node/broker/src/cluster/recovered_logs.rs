@@ -1,0 +1,62 @@
+//! Tells the controller where the logs end that were not flushed when this broker crashed.
+//!
+//! If one of these replicas is elected, the metadata keeps that end. `coordinator/recovered_ends.rs` then lowers the offsets beyond it.
+
+use crate::broker::Broker;
+use flowstone_controller::lead_recovered_logs;
+use flowstone_controller::messages::RecoveredLog;
+use flowstone_log::Durability;
+use flowstone_quorum::MetadataQuorum;
+use flowstone_store::{Log, LogDir};
+use flowstone_types::NodeId;
+use std::future::ready;
+use std::rc::Rc;
+
+/// The most logs in one heartbeat: about 3 MB, and well within the limit on the elements of a request.
+const REPORTED_MAX: usize = 100_000;
+
+/// Finds the logs that no other broker leads. They have just been opened, and no client is served yet.
+pub async fn find(broker: &Broker) {
+    if broker.node.dirs.iter().all(LogDir::was_clean) {
+        return;
+    }
+    let weak = broker.membership().last_run.borrow().as_ref().map(|run| run.except.clone());
+    let of_shard = move |broker: Rc<Broker>| {
+        let image = broker.view.image();
+        let recovered = |log: &Log| {
+            let id = log.id();
+            let was_weak = weak.as_ref().is_some_and(|topics| topics.contains(&id.topic));
+            let may_lack_records = was_weak || log.config().durability != Durability::Flushed;
+            let partition = image.topics.partition(id).filter(|_| may_lack_records)?;
+            [NodeId::NONE, broker.node.id].contains(&partition.leader).then(|| RecoveredLog {
+                topic_id: id.topic,
+                partition_index: id.index,
+                leader_epoch: partition.leader_epoch.0,
+                end: log.log_end().0,
+                ..RecoveredLog::default()
+            })
+        };
+        ready(broker.store.logs().iter().filter_map(recovered).collect::<Vec<_>>())
+    };
+    let all = broker.on_all(of_shard).await.concat();
+    broker.membership().recovered_logs.replace(all);
+}
+
+/// The logs for the next heartbeat: those whose partitions have had no election since.
+pub fn to_report(broker: &Broker) -> Vec<RecoveredLog> {
+    let image = broker.view.image();
+    let mut logs = broker.membership().recovered_logs.borrow_mut();
+    logs.retain(|log| log.awaits_election(&image).is_some());
+    logs.iter().take(REPORTED_MAX).cloned().collect()
+}
+
+/// The only broker of a cluster sends no heartbeats. It stores the ends itself, and waits until its image has them.
+pub async fn store_alone(broker: &Broker, quorum: &MetadataQuorum) -> anyhow::Result<()> {
+    let logs = broker.membership().recovered_logs.take();
+    if !logs.is_empty() {
+        let id = broker.node.id;
+        let stored = quorum.decide(|active| lead_recovered_logs(active.image(), id, &logs)).await?;
+        quorum.followed(stored.end).await;
+    }
+    Ok(())
+}
