@@ -28,7 +28,7 @@ use crate::undelete::KeptLogs;
 use checkpoints::Checkpoints;
 use partitions::PartitionTable;
 
-pub(crate) use after_kafka::KAFKA_CHECKPOINT;
+pub(crate) use after_kafka::{KAFKA_CHECKPOINT, mark_journal};
 pub(crate) use checkpoints::CheckpointOffsets;
 pub(crate) use partitions::Claim;
 pub use partitions::{FoundPartition, is_cut_allowed};
@@ -88,6 +88,7 @@ impl LogDir {
         let mut checkpoints = Checkpoints::read(&path, &entries).await?;
         let redone = with_space_at_start(&path, || redo(&path, &entries)).await?;
         checkpoints.replace_journal(&path, &redone).await?;
+        after_kafka::unmark_without_journal(&path).await?;
         let entries = fs::read_dir(&path).await.map_err(StorageError::io(Action::List, &path))?;
         let kept = KeptLogs::default();
         for entry in entries.iter().filter(|it| it.is_dir && names::is_retired_dir(&it.name)) {
@@ -230,6 +231,7 @@ impl LogDir {
         if self.is_distrusted() {
             remove(self.path(), &[names::DISTRUSTED.to_owned()]).await?;
         }
+        after_kafka::unmark_without_journal(self.path()).await?;
         let text = encode_clean_shutdown(broker_epoch);
         write_file(self.path(), names::CLEAN_SHUTDOWN, text).await
     }
@@ -237,11 +239,13 @@ impl LogDir {
     /// Puts the marker back that [`LogDir::open`] took away, if there was one: the start was refused, and no client was
     /// served. The last thing a process does here, as [`LogDir::close`], and after the same.
     pub async fn put_marker_back(&self) -> Result<(), StorageError> {
+        if self.failure().is_some() {
+            return Ok(());
+        }
+        after_kafka::unmark_without_journal(self.path()).await?;
         match &self.0.marker {
-            Some(text) if self.failure().is_none() => {
-                write_file(self.path(), names::CLEAN_SHUTDOWN, text.clone()).await
-            }
-            Some(_) | None => Ok(()),
+            Some(text) => write_file(self.path(), names::CLEAN_SHUTDOWN, text.clone()).await,
+            None => Ok(()),
         }
     }
 

@@ -36,6 +36,7 @@ pub(crate) async fn keep_of(
 
 /// Copies these pieces; they are on stable storage when it returns.
 pub(crate) async fn keep(dir: &Path, partitions: &Pieces) -> Result<(), StorageError> {
+    crate::dir::mark_journal(dir).await.map_err(StorageError::io(Action::Make, dir))?;
     let path = dir.join(names::journal(random_u64()));
     let options = OpenOptions { create_new: true, write: true, ..OpenOptions::default() };
     let file = File::open(&path, options).await.map_err(StorageError::io(Action::Open, &path))?;

@@ -20,7 +20,7 @@ use flowstone_runtime::{
 };
 
 use super::{Journal, JournalFile, begin, remove};
-use crate::dir::lock;
+use crate::dir::{lock, mark_journal};
 
 /// The size of one write that fills a file with zeros.
 const ZERO_STEP_BYTES: u64 = 256 << 10;
@@ -103,6 +103,7 @@ impl Journal {
             direct: self.direct_io,
             ..OpenOptions::default()
         };
+        mark_journal(self.dir.path()).await?;
         let file = File::open(path, options).await?;
         file.allocate(0, bytes).await.or_else(|error| match error.kind() {
             io::ErrorKind::Unsupported => Ok(()),

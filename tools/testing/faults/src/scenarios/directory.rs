@@ -14,12 +14,13 @@ use crate::stage::Launch;
 /// One delay of deletion here, a tick, and what a slow machine takes for many files.
 const TIDY_WITHIN: Duration = Duration::from_secs(20);
 /// What lies beside the partitions' directories, by the beginning of its name.
-const BESIDE: [&str; 12] = [
+const BESIDE: [&str; 13] = [
     ".lock",
     "__cluster_metadata-0",
     "bootstrap.checkpoint",
     "cleaner-offset-checkpoint",
     "flowstone-clock",
+    "flowstone-has-a-journal-",
     "flowstone-journal-",
     "flowstone-reserve",
     "flowstone-usage",

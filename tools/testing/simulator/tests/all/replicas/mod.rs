@@ -8,6 +8,7 @@ mod control_plane;
 mod data_path;
 mod health;
 mod lost_ends;
+mod lost_records;
 mod membership;
 mod offset_commits;
 mod old_metadata;

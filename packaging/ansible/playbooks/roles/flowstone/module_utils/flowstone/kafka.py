@@ -34,6 +34,7 @@ DONE = "Flowstone runs in place of Apache Kafka. The playbook migrate_back remov
 SWITCH_LOCK = Path("/run/flowstone-switch")
 UNITS = Path("/etc/systemd/system")
 JOURNALS = "flowstone-journal-*"
+JOURNAL_MARKERS = "flowstone-has-a-journal-*"
 # The variables that Flowstone reads, besides those that a key names.
 VARIABLES = ("AWS_", "OAUTH_", "KRB5")
 
@@ -273,6 +274,8 @@ def leave_flowstone(seconds: float) -> None:
     for file in journals + [path / "cleaner-offset-checkpoint" for path in dirs]:
         file.unlink(missing_ok=True)
     for path in dirs:
+        for marker in path.glob(JOURNAL_MARKERS):
+            marker.rmdir()
         host.flush_names(path)
 
 
