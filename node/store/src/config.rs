@@ -9,6 +9,7 @@ use flowstone_types::{LeaderEpoch, PartitionId, Uuid};
 use crate::cleaning::Cleaner;
 use crate::dir::LogDir;
 use crate::moving::MoveThrottle;
+use crate::producer_memory::ProducerLimit;
 
 /// The storage of one shard.
 #[derive(Clone)]
@@ -37,6 +38,8 @@ pub struct StoreConfig {
     pub high_watermark_checkpoint_ms: i64,
     /// `producer.id.expiration.ms`.
     pub producer_expiration_ms: i64,
+    /// Limits the memory of producers, shared with the other shards.
+    pub producer_limit: ProducerLimit,
     /// Limits moves between the directories.
     pub move_throttle: Option<Arc<dyn MoveThrottle>>,
     /// Limits compaction, shared with the other shards.
@@ -61,6 +64,7 @@ impl StoreConfig {
             checkpoint_ms: 60_000,
             high_watermark_checkpoint_ms: 5_000,
             producer_expiration_ms: 86_400_000,
+            producer_limit: ProducerLimit::new(64 << 20, 1),
             move_throttle: None,
             cleaner: Cleaner::default(),
         }

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use flowstone_log::PRODUCER_BYTES;
 use flowstone_runtime::{File, local, now};
 use flowstone_types::{Instant, Offset, PartitionId, Uuid};
 
@@ -19,6 +20,7 @@ use crate::indexes::Indexes;
 use crate::journal::Journal;
 use crate::log::{Inner, Log};
 use crate::lru::Lru;
+use crate::producer_memory::ProducerCounts;
 use crate::progress::Meter;
 use crate::read_cache::ReadCache;
 use crate::tails::Tails;
@@ -74,6 +76,7 @@ pub(crate) struct Shard {
     pub next_id: Cell<u64>,
     /// `producer.id.expiration.ms`.
     pub producer_expiration_ms: Cell<i64>,
+    pub producers: RefCell<ProducerCounts>,
     /// Shutting down: nothing is begun any more.
     pub closed: Cell<bool>,
 }
@@ -95,6 +98,10 @@ pub struct Usage {
     pub files: usize,
     /// Damaged places that were repaired so far.
     pub repairs: u64,
+    /// Idempotent producers, each counted once for each log.
+    pub producers: usize,
+    /// Those that were forgotten for lack of memory while they could still retry.
+    pub producers_forgotten_early: u64,
     /// Group commits so far.
     pub commits: CommitStats,
     /// Age of the oldest group commit that has not ended, in nanoseconds; 0 if none runs.
@@ -135,6 +142,7 @@ impl Store {
             grown_bytes: Cell::new(0),
             next_id: Cell::new(0),
             producer_expiration_ms: Cell::new(config.producer_expiration_ms),
+            producers: RefCell::default(),
             closed: Cell::new(false),
             config,
         });
@@ -171,7 +179,8 @@ impl Store {
     pub fn leave_memory(&self, bytes: usize) {
         // Batches that wait for a slow or a full disk were copied out of their buffers.
         let waiting = self.0.disks.iter().map(|disk| disk.waiting_bytes() + disk.backlog.bytes());
-        self.0.foreign_bytes.set(bytes + waiting.sum::<usize>());
+        let producers = self.0.producers.borrow().total * PRODUCER_BYTES;
+        self.0.foreign_bytes.set(bytes + producers + waiting.sum::<usize>());
         self.0.shrink_cache();
     }
 
@@ -194,6 +203,8 @@ impl Store {
             waiting_bytes: shard.disks.iter().map(Disk::waiting_bytes).sum(),
             files: shard.files.borrow().weight(),
             repairs: shard.repairs.get(),
+            producers: shard.producers.borrow().total,
+            producers_forgotten_early: shard.producers.borrow().forgotten_early,
             commits,
             commit_running_nanos: now().since(oldest).as_nanos() as u64,
         }

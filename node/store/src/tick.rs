@@ -42,7 +42,9 @@ impl Store {
             shard.follow_dir(at);
             shard.config.dirs[at].follow_space();
         }
-        for log in self.changed_logs() {
+        let changed = self.changed_logs();
+        self.limit_producers(&changed);
+        for log in changed {
             flush_if_late(&log.0, began);
             drop_cached_runs(&log.0);
         }

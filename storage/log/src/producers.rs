@@ -30,16 +30,21 @@ pub use verification::{Ticket, TransactionalWrite};
 /// (`max.in.flight.requests.per.connection` <= 5 with idempotence).
 pub const CACHED_BATCHES: usize = 5;
 
-/// Producers remembered per partition; at about 300 bytes each, 3 MiB. Kafka knows no limit but
-/// `producer.id.expiration.ms`, so that a client that takes a new id for each batch fills the heap.
-/// Above it, those silent the longest are forgotten, as if they had expired; none with an open transaction.
-pub const PRODUCERS_MAX: usize = 10_000;
+/// About how much memory one remembered producer takes.
+pub const PRODUCER_BYTES: usize = 300;
 
-/// Open transactions per partition; another 3 MiB. Above it, a new transaction is refused until one has ended.
+/// Producers of one partition. It bounds a recovery, which reads a whole segment at once. The node's memory
+/// limits an open log, through [`ProducerState::forget_through`].
+pub const PRODUCERS_MAX: usize = 1_000_000;
+
+/// Open transactions per partition: 3 MiB. Above it, a new transaction is refused until one has ended.
 pub const OPEN_TRANSACTIONS_MAX: usize = 10_000;
 
 /// How many are forgotten at once, so that the search for the oldest is paid once for many.
 const FORGOTTEN_AT_ONCE: usize = PRODUCERS_MAX / 16;
+
+/// When a producer last wrote, and its id. The least of them belongs to the producer that is forgotten first.
+pub type LastWrite = (Timestamp, ProducerId);
 
 /// All producers of one partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -473,14 +478,26 @@ impl ProducerState {
 
     /// Forgets the longest silent of them.
     fn forget_oldest(&mut self) {
-        let may_go = self.producers.iter().filter(|(_, producer)| producer.transaction.is_none());
-        let mut by_age: Vec<(Timestamp, i64)> =
-            may_go.map(|(id, producer)| (producer.last_seen, *id)).collect();
+        let mut by_age: Vec<LastWrite> = self.last_writes().collect();
         let forgotten = by_age.len() - PRODUCERS_MAX + FORGOTTEN_AT_ONCE;
-        by_age.select_nth_unstable(forgotten);
-        for (_, id) in &by_age[..forgotten] {
-            self.producers.remove(id);
+        let (_, last, _) = by_age.select_nth_unstable(forgotten - 1);
+        self.forget_through(*last);
+    }
+
+    /// The last writes of the producers that may be forgotten.
+    pub fn last_writes(&self) -> impl Iterator<Item = LastWrite> {
+        let may_go = self.producers.iter().filter(|(_, producer)| producer.transaction.is_none());
+        may_go.map(|(id, producer)| (producer.last_seen, ProducerId(*id)))
+    }
+
+    /// Forgets the producers whose last write is not after `last`, as if they had expired. Returns those writes.
+    /// A producer with an open transaction stays.
+    pub fn forget_through(&mut self, last: LastWrite) -> Vec<LastWrite> {
+        let forgotten: Vec<_> = self.last_writes().filter(|write| *write <= last).collect();
+        for (_, id) in &forgotten {
+            self.producers.remove(&id.0);
         }
+        forgotten
     }
 
     /// Forgets who has been silent for `producer.id.expiration.ms`; returns how many.

@@ -41,7 +41,9 @@ use flowstone_security::tls::load::Loaded;
 use flowstone_security::tls::stored;
 use flowstone_shard::shard::Shard;
 use flowstone_shard::shard_mail::{self, Job, MAILBOX_JOBS_MAX, ShardMail};
-use flowstone_store::{LogDir, RouteLimits, StorageError, Store, StoreConfig, segment_files};
+use flowstone_store::{
+    LogDir, ProducerLimit, RouteLimits, StorageError, Store, StoreConfig, segment_files,
+};
 use futures_lite::future::{or, poll_once};
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -77,6 +79,7 @@ pub struct Boot {
     audit: Way,
     connected: Arc<Connected>,
     coordinator_memory: CoordinatorMemory,
+    producer_limit: ProducerLimit,
     registry: Arc<registry::state::Shared>,
     names: Names,
     /// Shard 0 reads them before it starts the others.
@@ -130,6 +133,7 @@ impl Boot {
             audit: Way::new(&config),
             connected: Arc::default(),
             coordinator_memory: CoordinatorMemory::of_node(&memory),
+            producer_limit: ProducerLimit::new(memory_bytes, data_shards(&config, shards).len()),
             registry: registry::state::Shared::new(&config),
             names: Names::default(),
             accounts: OnceLock::new(),
@@ -219,6 +223,7 @@ impl Boot {
                 .settings
                 .high_watermark_checkpoint_interval_ms,
             producer_expiration_ms: i64::from(self.config.settings.producer_id_expiration_ms),
+            producer_limit: self.producer_limit.clone(),
             move_throttle: Some(Arc::clone(&node.status.throttles) as _),
             cleaner: node.status.cleaner.clone(),
             routing: self.routing.get().copied().unwrap_or_default(),

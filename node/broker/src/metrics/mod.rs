@@ -479,6 +479,12 @@ metrics! {
     Counter "flowstone_log_repairs_total" []
         "Damaged places in segments that were replaced from another replica. A disk that needs repairs may fail soon." =
         |all, out| out.put(&[], all.sum(|shard| shard.store.repairs));
+    Gauge "flowstone_log_producers" []
+        "Idempotent producers that the broker remembers, each counted once for each partition." =
+        |all, out| out.put(&[], all.sum(|shard| shard.store.producers as u64));
+    Counter "flowstone_log_producers_forgotten_early_total" []
+        "Producers that were forgotten for lack of memory within five minutes of their last write. Their retries may be stored twice." =
+        |all, out| out.put(&[], all.sum(|shard| shard.store.producers_forgotten_early));
     Gauge "kafka_log_logmanager_offlinelogdirectorycount" []
         "Log directories that are offline: they could not be opened, or a write or flush failed." =
         |all, out| out.put(&[], all.dirs.iter().filter(|dir| dir.is_offline).count());

@@ -23,6 +23,7 @@ mod moves;
 mod open_files;
 mod overlap;
 mod page_cache;
+mod producer_memory;
 mod progress;
 mod repair;
 mod replay;

@@ -7,13 +7,16 @@ use alloc::collections::BTreeMap;
 use flowstone_batch::BatchHeader;
 use flowstone_types::LeaderEpoch;
 
-use super::{PRODUCERS_MAX, ProducerError, ProducerState};
+use super::{ProducerError, ProducerState};
+
+/// Refused producers of one partition: some 300 KB.
+const REFUSED_MAX: usize = 10_000;
 
 /// The sequences with which unknown producers must begin.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Refusals {
     leader_epoch: Option<LeaderEpoch>,
-    /// By producer id and epoch. Above [`PRODUCERS_MAX`], the lowest id is forgotten.
+    /// By producer id and epoch. Above [`REFUSED_MAX`], the lowest id is forgotten.
     first_sequences: BTreeMap<(i64, i16), i32>,
 }
 
@@ -29,7 +32,7 @@ impl ProducerState {
         }
         let first = sequences.entry(key(header)).or_insert(header.base_sequence);
         *first = header.base_sequence.min(*first);
-        if sequences.len() > PRODUCERS_MAX {
+        if sequences.len() > REFUSED_MAX {
             sequences.pop_first();
         }
     }
