@@ -100,6 +100,8 @@ impl<'a> Change<'a> {
         if let Mover::Leaves(gone) | Mover::Lost(gone) = mover {
             isr.retain(|node| *node != gone);
         }
+        // A replica is eligible only while the leader commits nothing. So this minimum must not be above the leader's.
+        let rules = TopicRules { min_isr: before.effective_min_isr(rules.min_isr), ..rules };
         Self {
             election: rules.election(),
             isr,

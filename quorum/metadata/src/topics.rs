@@ -238,6 +238,12 @@ impl Partition {
         }
     }
 
+    /// How many in-sync replicas a commit needs with this `min.insync.replicas`. The new replicas of a reassignment count once it is
+    /// complete, so that its start stops no producer.
+    pub fn effective_min_isr(&self, min_isr: usize) -> usize {
+        min_isr.min(self.replicas.iter().filter(|it| !self.adding.contains(it)).count())
+    }
+
     /// Whether it has eligible leader replicas or a last known leader (KIP-966).
     pub fn has_eligible(&self) -> bool {
         !self.eligible.is_empty() || !self.last_known.is_empty()

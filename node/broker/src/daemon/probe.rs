@@ -198,8 +198,7 @@ impl ProbedReplica<'_> {
     pub fn is_under_min_isr(&self) -> bool {
         let replica = self.0.replica();
         let Role::Leader(leader) = replica.role() else { return false };
-        let min = replica.rules().min_insync_replicas.min(leader.followers().len() + 1);
-        leader.isr().committed().len() < min
+        leader.isr().committed().len() < leader.effective_min_isr(replica.rules())
     }
 
     /// The leader epoch of the record at this offset of its log.

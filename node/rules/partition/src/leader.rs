@@ -41,6 +41,8 @@ pub struct Leader {
     pub(crate) earlier_high_watermark_max: Offset,
     pub(crate) isr: Isr,
     pub(crate) followers: Vec<Progress>,
+    /// The number of replicas, without those that a reassignment adds.
+    original_replicas: usize,
     /// The registration of this broker in the latest image.
     pub(crate) me: Option<Broker>,
     /// Whether this leader came from an unclean election and must still report that it has recovered.
@@ -135,6 +137,7 @@ impl Leader {
             earlier_high_watermark_max: log.durable,
             isr: Isr::new(told.isr),
             followers: Vec::new(),
+            original_replicas: 1,
             me: brokers.broker(me),
             must_report_recovery: told.recovering,
             next_shrink_check: Instant::NEVER,
@@ -159,6 +162,8 @@ impl Leader {
         rules: &Rules,
         now: Instant,
     ) {
+        self.original_replicas =
+            told.replicas.iter().filter(|it| !told.adding.contains(it)).count();
         let is_follower = |node: &NodeId| *node != me && told.replicas.contains(node);
         self.followers.retain(|follower| is_follower(&follower.node));
         for node in told.replicas.iter().filter(|node| is_follower(node)) {
@@ -228,9 +233,9 @@ impl Leader {
         &self.followers
     }
 
-    /// `min.insync.replicas`, or the number of replicas if that is lower.
+    /// `min.insync.replicas`, or the number of replicas if that is lower. The new replicas of a reassignment count once it is complete.
     pub fn effective_min_isr(&self, rules: &Rules) -> usize {
-        rules.min_insync_replicas.min(self.followers.len() + 1)
+        rules.min_insync_replicas.min(self.original_replicas)
     }
 
     /// Whether the committed ISR is below the minimum.

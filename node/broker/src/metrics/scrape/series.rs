@@ -253,7 +253,7 @@ impl Scrape {
             for (index, partition) in topic.partitions() {
                 if partition.replicas.contains(&self.node.id) {
                     let is_led = partition.leader == self.node.id;
-                    let min_isr = min_isr.min(partition.replicas.len());
+                    let min_isr = partition.effective_min_isr(min_isr);
                     let holds = is_led && is(partition.isr.len(), min_isr);
                     out.put(&[&topic.name, &index.to_string()], u8::from(holds));
                 }
@@ -415,7 +415,7 @@ fn count(image: &Image, me: NodeId, min_isr: &dyn Fn(&str) -> usize) -> Cluster 
             if partition.leader == me {
                 let in_sync = partition.isr.len();
                 // As in Kafka: more than there are replicas cannot be asked for.
-                let min_isr = min_isr.min(partition.replicas.len());
+                let min_isr = partition.effective_min_isr(min_isr);
                 all.leaders += 1;
                 all.under_replicated += usize::from(in_sync < partition.replicas.len());
                 all.under_min_isr += usize::from(in_sync < min_isr);

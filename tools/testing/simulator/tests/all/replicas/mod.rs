@@ -280,6 +280,33 @@ fn a_throttled_replica_takes_its_time() {
     Cluster::with(|cluster| copy_throttled(cluster, &["follower"]));
 }
 
+#[test]
+fn a_move_of_the_only_replica_stops_no_producer_with_a_higher_minimum() {
+    for target in [&[5][..], &[4, 5, 6]] {
+        Cluster::with(async move |cluster| {
+            cluster.place("t", &[4]).await;
+            assert!(cluster.configure(2, "min.insync.replicas", "2").await);
+            let (control, from) = (&cluster.control, cluster.node(4).machine);
+            for id in [5, 6] {
+                control.delay(cluster.node(id).machine, from, "-fetcher-");
+            }
+            assert!(cluster.assign(target).await);
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(cluster.led().await, (4, vec![4]));
+            assert!(cluster.produce(10).await);
+            for id in [5, 6] {
+                control.release(cluster.node(id).machine, from, "-fetcher-");
+            }
+            let has_moved = async |it: &Cluster| {
+                let (leader, in_sync) = it.led().await;
+                leader == target[0] && in_sync.len() == target.len()
+            };
+            cluster.until("it has moved", has_moved).await;
+            assert_eq!(cluster.read("t").await.len(), 2);
+        });
+    }
+}
+
 async fn copy_throttled(cluster: Rc<Cluster>, sides: &[&str]) {
     const BYTES: u64 = 4_000_000;
     const RATE: u64 = 500_000;
