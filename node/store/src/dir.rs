@@ -23,6 +23,7 @@ use crate::load::remove;
 use crate::progress::Progress;
 use crate::redo::redo;
 use crate::reserve::{Reserve, with_space_at_start};
+use crate::saved::SavedCopies;
 use crate::space::SpaceOwner;
 use crate::undelete::KeptLogs;
 use checkpoints::Checkpoints;
@@ -54,6 +55,7 @@ struct Shared {
     reserve: Reserve,
     progress: Progress,
     kept: KeptLogs,
+    saved: SavedCopies,
     checkpoints: Mutex<Checkpoints>,
     partitions: Mutex<PartitionTable>,
     placement: Mutex<()>,
@@ -99,12 +101,14 @@ impl LogDir {
                 warn!(path = %retired.display(), %error, "deleted partition not removed: the next start removes it");
             }
         }
+        let saved = SavedCopies::find(&path, &entries).await;
         let dir = Self(Arc::new(Shared {
             path,
             directory_id,
             marker,
             distrusted: has(names::DISTRUSTED),
             kept,
+            saved,
             checkpoints: Mutex::new(checkpoints),
             partitions: Mutex::new(PartitionTable::among(&entries, clean, redone.offline)),
             ..Shared::default()
@@ -165,6 +169,11 @@ impl LogDir {
     /// The logs of deleted topics that it keeps.
     pub(crate) fn kept(&self) -> &KeptLogs {
         &self.0.kept
+    }
+
+    /// The copies of records that its logs have truncated.
+    pub(crate) fn saved(&self) -> &SavedCopies {
+        &self.0.saved
     }
 
     /// Whether it was shut down cleanly before it was opened.

@@ -59,6 +59,11 @@ pub fn diagnose_cluster(cluster: &ClusterFacts) -> Vec<Finding> {
 /// The check and the advice for each kind of symptom.
 const SYMPTOMS: &[(Kind, &str, &str)] = &[
     (
+        Kind::SavedRecords,
+        "saved records",
+        "A leader lacked these records, as after an unclean election or with a disk from a snapshot. Read them with `flowstone log dump`, produce those that you need again, and remove the directory.",
+    ),
+    (
         Kind::ClockJump,
         "clocks",
         "Retention ignores the jump for an hour, and for as long as the active controller's clock differs. Compare `date` on the nodes, and correct the wrong clock. After a downtime of more than a day, this ends by itself.",

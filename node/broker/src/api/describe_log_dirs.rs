@@ -52,6 +52,7 @@ impl Respond for DescribeLogDirsRequest {
         if Symptoms::are_asked(&request) {
             let mut symptoms = symptoms(shard).await;
             broken_dirs = health::check(broker, &mut symptoms).await;
+            symptoms.all.extend(saved_records(shard, &broken_dirs).await);
             response = symptoms.answer(response);
         }
         if TieredStatus::is_asked(&request)
@@ -177,6 +178,20 @@ fn damaged_segments(shard: &Shard) -> Vec<Symptom> {
         })
     };
     shard.store.damaged_logs().into_iter().filter_map(of_log).collect()
+}
+
+/// One symptom for each copy of truncated records, until the operator removes it. A broken directory may not answer.
+async fn saved_records(shard: &Shard, broken_dirs: &BTreeSet<Uuid>) -> Vec<Symptom> {
+    let mut all = Vec::new();
+    for dir in shard.node.dirs.iter().filter(|it| !broken_dirs.contains(&it.directory_id())) {
+        all.extend(dir.saved_copies().await.iter().map(|path| Symptom {
+            kind: Kind::SavedRecords as i8,
+            subject: format!("broker {} {}", shard.node.id, path.display()),
+            text: "it has records that their partition has lost".to_owned(),
+            ..Symptom::default()
+        }));
+    }
+    all
 }
 
 /// The counters of all partitions, added up by topic.

@@ -246,12 +246,16 @@ impl Shell {
                 Effect::Append { leader_epoch } => copying = Some(leader_epoch),
                 Effect::Truncate(to) => {
                     self.note_truncation();
+                    let loses_committed = self.has_committed_from(to);
                     disk_work = self.disk_work(async move |work, log| {
-                        truncated::save(work, log, to).await;
+                        truncated::save(work, log, to, loses_committed).await;
                         log.truncate(to).await
                     });
                 }
-                Effect::StartAt { base, log_start } => disk_work = self.start_at(base, log_start),
+                Effect::StartAt { base, log_start } => {
+                    let is_lower = self.log().is_some_and(|log| base < log.log_start());
+                    disk_work = self.start_at(base, log_start, is_lower);
+                }
                 Effect::StoreTombstoneState(state) => {
                     disk_work =
                         self.disk_work(async move |_, log| log.store_tombstone_state(state).await);
@@ -259,7 +263,8 @@ impl Shell {
                 Effect::CopyAgain(why) => {
                     self.with_log(|log| log_copy_again(log, why));
                     self.note_truncation();
-                    disk_work = self.start_at(Offset::ZERO, Offset::ZERO);
+                    let loses_committed = why != WhyCopyAgain::MayLackTombstones;
+                    disk_work = self.start_at(Offset::ZERO, Offset::ZERO, loses_committed);
                 }
             }
         }
@@ -375,10 +380,15 @@ impl Shell {
         Some(Box::pin(async move { perform(&work, &log).await }))
     }
 
-    fn start_at(&self, base: Offset, log_start: Offset) -> Option<DiskWork> {
+    /// The log gets the new high watermark only after the effect that truncates it.
+    fn has_committed_from(&self, offset: Offset) -> bool {
+        self.log().is_some_and(|log| log.has_committed_from(offset))
+    }
+
+    fn start_at(&self, base: Offset, log_start: Offset, loses_committed: bool) -> Option<DiskWork> {
         let skipped = self.skipped.take();
         self.disk_work(async move |work, log| {
-            truncated::save(work, log, log_start).await;
+            truncated::save(work, log, log_start, loses_committed).await;
             match skipped.map(|it| *it) {
                 Some((part, producers)) => log.start_behind(part, producers).await,
                 None => log.start_at(base, log_start).await,
