@@ -173,6 +173,7 @@ impl Replicas {
             return None;
         }
         let shell = Shell::new(me, id, rules(view, &settings), Rc::clone(&self.work));
+        shell.is_replicated.set(partition.replicas.len() > 1);
         let lacks_store = self.lacks_store_for(&settings);
         let opened = if lacks_store {
             Err(StorageError::Tiered)

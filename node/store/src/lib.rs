@@ -70,6 +70,7 @@ mod traffic;
 mod transactions;
 mod truncation;
 mod undelete;
+mod vanished;
 mod waits;
 mod watermark;
 mod write;

@@ -33,6 +33,7 @@ use crate::seal::store_files;
 use crate::shortened::create_missing;
 use crate::tiered::load_remote_part;
 use crate::transactions;
+use crate::vanished;
 
 /// How long recovery runs before it logs its progress.
 const TELL_AFTER: Duration = Duration::from_secs(1);
@@ -47,6 +48,8 @@ pub(crate) struct Found<'a> {
     /// Everything below was on stable storage; `None` where no checkpoint says.
     pub recovery_point: Option<Offset>,
     pub start: Offset,
+    /// Whether a checkpoint has `start`, and other replicas may have the records from there on.
+    pub is_start_shared: bool,
     pub high_watermark: Offset,
     pub config: &'a Arc<LogConfig>,
 }
@@ -91,7 +94,15 @@ pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
 /// With [`names::CUT_ALLOWED`], the operator accepts the loss that was reported. If a start reports damage, the cut is in that
 /// segment, although an older one may be damaged too. Otherwise a read has reported it, and the cut is at the oldest damage.
 async fn load_files(found: &Found<'_>) -> Result<Loaded, StorageError> {
-    let files = list_files(found.path).await?;
+    let mut files = list_files(found.path).await?;
+    // Tiered storage may have the oldest records, and the operator may have restored the directory.
+    let is_explained =
+        |file: &recovery::Found| [names::TIERED, names::CUT_ALLOWED].contains(&&*file.name);
+    let is_checked =
+        found.is_start_shared && !found.config.is_tiered && !files.iter().any(is_explained);
+    if is_checked && vanished::mark(found.path, &files, found.start).await? {
+        files = list_files(found.path).await?;
+    }
     let uncut = recover(found, &files, None).await;
     if !files.iter().any(|file| file.name == names::CUT_ALLOWED) {
         return uncut;

@@ -41,6 +41,10 @@ pub trait Watcher {
     /// A segment is damaged, and [`Log::repair`] should be called. This call is repeated with each
     /// tick while the repair is due.
     fn repair_due(&self) {}
+    /// Whether the partition has other replicas. This is asked while the log is opened.
+    fn is_replicated(&self) -> bool {
+        false
+    }
     /// Whether another replica may have the batches that are damaged here.
     fn may_be_repaired(&self) -> bool {
         false

@@ -132,7 +132,8 @@ impl Store {
                     clean: dir.is_clean(&topic, id.index),
                     distrusted: dir.is_distrusted(),
                     recovery_point,
-                    start,
+                    start: start.unwrap_or(Offset::ZERO),
+                    is_start_shared: start.is_some() && watcher.is_replicated(),
                     high_watermark,
                     config: &config,
                 };

@@ -93,7 +93,7 @@ impl Log {
                 return;
             }
             let begun = deadline(now().after(BEGIN_PATIENCE), log.tasks.begin(Activity::Repair));
-            let Some(_repair) = begun.await else { return };
+            let Some(repairing) = begun.await else { return };
             if !log.state.borrow_mut().begin_repair(&span) {
                 continue;
             }
@@ -110,7 +110,12 @@ impl Log {
                     warn!(path = %log.log_path(span.segment.base).display(), "the damaged segment is not repaired yet, and this is tried again: {why}. See \"Damaged files\" in docs/repair.md");
                 }
             }
+            let is_lost = span.segment.bytes == 0 && !repair.outcome.is_whole;
             log.repair_ended(span.segment.base, repair.outcome);
+            drop(repairing);
+            if is_lost {
+                self.skip_vanished(span.segment.base, span.end, sources).await;
+            }
         }
     }
 }

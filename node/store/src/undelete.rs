@@ -133,7 +133,7 @@ impl LogDir {
         let path = self.path().join(names::partition_dir(topic, id.index));
         let stored = self.offsets(topic, id.index);
         let kept = KeptLog {
-            start: stored.start,
+            start: stored.start.unwrap_or(Offset::ZERO),
             high_watermark: stored.high_watermark,
             recovery_point: stored.recovery_point.unwrap_or(Offset::ZERO),
             bytes: segment_bytes(&path).await?.unwrap_or(0),

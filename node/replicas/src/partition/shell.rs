@@ -58,6 +58,8 @@ pub struct Shell {
     alarm: Cell<Instant>,
     /// Whether the partition is on the shard's list of partitions that wait for followers.
     pub(super) is_listed: Cell<bool>,
+    /// Whether the partition had other replicas when its log was opened.
+    pub is_replicated: Cell<bool>,
     /// The fetcher that was last asked to fetch this replica.
     source: Cell<Option<Source>>,
     /// The fetches that want to know of the next change.
@@ -104,6 +106,7 @@ impl Shell {
             held: RefCell::default(),
             alarm: Cell::new(Instant::NEVER),
             is_listed: Cell::new(false),
+            is_replicated: Cell::new(false),
             source: Cell::new(None),
             watches: RefCell::default(),
             replication: RefCell::default(),
@@ -608,6 +611,10 @@ impl Watcher for Shell {
 
     fn repair_due(&self) {
         self.work.repair(self.id);
+    }
+
+    fn is_replicated(&self) -> bool {
+        self.is_replicated.get()
     }
 
     fn may_be_repaired(&self) -> bool {

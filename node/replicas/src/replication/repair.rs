@@ -17,12 +17,14 @@ use flowstone_store::{Log, Sources};
 use flowstone_types::{NodeId, Offset, PartitionId, millis};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::messages::fetch_request::{FetchPartition, FetchTopic};
+use flowstone_wire::messages::fetch_response::PartitionData;
 use flowstone_wire::messages::{BrokerId, FetchRequest};
 use flowstone_wire::tombstones::ExpiredBelow;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
 /// The versions of Fetch that have both topic ids and the field `replica_id`.
 const VERSIONS: RangeInclusive<i16> = 13..=14;
@@ -90,6 +92,43 @@ impl Sources for OtherReplicas<'_> {
     }
 
     async fn fetch(&self, broker: NodeId, from: Offset) -> Result<Fetched, String> {
+        let answer = self.ask(broker, from).await?;
+        let code = answer.error_code;
+        if code != 0 {
+            let name = ErrorCode::from_number(code).map_or("an unknown error", ErrorCode::name);
+            return Err(format!("{name} at offset {from}"));
+        }
+        let image = self.context.base.view.image();
+        Ok(Fetched {
+            tells_expiry: image
+                .brokers
+                .get(&broker)
+                .is_some_and(|it| features::is_flowstone(&it.features)),
+            high_watermark: Offset(answer.high_watermark),
+            expired_below: ExpiredBelow::of(&answer.unknown_tags).map(|it| it.0),
+            records: answer.records.unwrap_or_default(),
+        })
+    }
+
+    async fn all_lack(&self, offset: Offset) -> Option<bool> {
+        let base = &self.context.base;
+        let told = Arc::clone(base.view.image().topics.partition(self.id)?);
+        for broker in told.replicas.iter().filter(|id| **id != base.node.id) {
+            let answer = self.ask(*broker, offset).await.ok()?;
+            match ErrorCode::from_number(answer.error_code)? {
+                ErrorCode::None => return Some(false),
+                // It has deleted these records, or has lost them too.
+                ErrorCode::OffsetOutOfRange | ErrorCode::CorruptMessage
+                    if told.isr.contains(broker) => {}
+                _ => return None,
+            }
+        }
+        Some(true)
+    }
+}
+
+impl OtherReplicas<'_> {
+    async fn ask(&self, broker: NodeId, from: Offset) -> Result<PartitionData, String> {
         let Context { base, responses, .. } = self.context;
         let (link, timeout) = {
             let config = base.view.config();
@@ -115,21 +154,8 @@ impl Sources for OtherReplicas<'_> {
         let topics = response.map_err(|error| error.to_string())?.responses;
         let answer = topics.into_iter().flat_map(|topic| topic.partitions).next();
         let answer = answer.ok_or("its response lacks the partition")?;
-        let code = answer.error_code;
-        base.own_rights.note(code, format_args!("broker {broker}"), "Read on all topics");
-        if code != 0 {
-            let name = ErrorCode::from_number(code).map_or("an unknown error", ErrorCode::name);
-            return Err(format!("{name} at offset {from}"));
-        }
-        let image = base.view.image();
-        Ok(Fetched {
-            tells_expiry: image
-                .brokers
-                .get(&broker)
-                .is_some_and(|it| features::is_flowstone(&it.features)),
-            high_watermark: Offset(answer.high_watermark),
-            expired_below: ExpiredBelow::of(&answer.unknown_tags).map(|it| it.0),
-            records: answer.records.unwrap_or_default(),
-        })
+        let by = format_args!("broker {broker}");
+        base.own_rights.note(answer.error_code, by, "Read on all topics");
+        Ok(answer)
     }
 }

@@ -55,8 +55,8 @@ pub(super) struct Checkpoints {
 pub(crate) struct CheckpointOffsets {
     /// Everything below was on stable storage; `None` where no checkpoint says.
     pub recovery_point: Option<Offset>,
-    /// The first offset that may be read.
-    pub start: Offset,
+    /// The first offset that may be read. Apache Kafka stores none after retention.
+    pub start: Option<Offset>,
     /// Everything below was committed.
     pub high_watermark: Offset,
 }
@@ -249,7 +249,7 @@ impl LogDir {
         let table = self.checkpoints();
         CheckpointOffsets {
             recovery_point: table.recovery_points.get(topic, index),
-            start: table.starts.get(topic, index).unwrap_or(Offset::ZERO),
+            start: table.starts.get(topic, index),
             high_watermark: table.high_watermarks.get(topic, index).unwrap_or(Offset::ZERO),
         }
     }

@@ -17,6 +17,10 @@ pub trait Sources {
     /// Fetches committed batches from one broker, from the offset `from` on. An error says why
     /// there are none.
     fn fetch(&self, broker: NodeId, from: Offset) -> impl Future<Output = Result<Fetched, String>>;
+    /// Whether no other replica has the record at `offset`. `None` unless all of them tell.
+    fn all_lack(&self, _offset: Offset) -> impl Future<Output = Option<bool>> {
+        std::future::ready(None)
+    }
 }
 
 /// Why each source has given nothing.

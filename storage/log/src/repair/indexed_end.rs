@@ -5,7 +5,8 @@
 
 use core::ops::Range;
 
-use flowstone_types::Offset;
+use alloc::vec::Vec;
+use flowstone_types::{Offset, Timestamp};
 
 use crate::index::{OffsetIndex, TimeIndex, TimestampOffset};
 
@@ -29,6 +30,18 @@ impl IndexedEnd {
             position: index.last_position().into(),
             largest: TimeIndex::decode(base, times).ok().and_then(|it| it.last()),
         }
+    }
+
+    /// A time index that shows the loss of the segment at `base`, of which no file is left. Its records were not later than `time`.
+    pub fn of_vanished(base: Offset, time: Timestamp) -> Vec<u8> {
+        let mut times = TimeIndex::new(base);
+        times.push(TimestampOffset { timestamp: time.max(Timestamp(1)), offset: base });
+        times.encode()
+    }
+
+    /// Whether it tells no more of the segment at `base` than [`Self::of_vanished`].
+    pub fn is_of_vanished(&self, base: Offset) -> bool {
+        self.offset < base && self.largest.is_some_and(|it| it.offset == base)
     }
 
     /// Whether the segment has had a batch in `gap`, the offsets behind its `bytes` and before the next segment.

@@ -249,6 +249,50 @@ fn a_missing_oldest_segment_is_reported_unread_and_does_not_spread() {
     });
 }
 
+#[test]
+fn a_vanished_oldest_segment_is_copied_again_unless_all_replicas_lack_it() {
+    for (damaged, start) in [(&[4][..], 0), (&[4, 5], 0), (&BROKERS, 8)] {
+        Cluster::with(async move |cluster| {
+            cluster.place("t", &BROKERS).await;
+            cluster.fill_segment().await;
+            for broker in BROKERS {
+                cluster.node(broker).stop(&cluster.control).await;
+            }
+            for broker in damaged {
+                for kind in ["log", "index", "timeindex"] {
+                    cluster.remove(*broker, Path::new(FIRST).with_extension(kind)).await;
+                }
+            }
+            for broker in BROKERS {
+                cluster.node(broker).boot(&cluster.control);
+            }
+            cluster.until_in_sync().await;
+            sleep(Duration::from_secs(30)).await;
+            cluster.elect().await;
+            assert!(cluster.led().await.0 == 4 && cluster.produce(10).await);
+            assert_eq!(cluster.log_start().await, start, "{damaged:?}");
+            for broker in BROKERS {
+                assert_eq!(cluster.damage_report(broker).await, None, "{damaged:?}");
+                assert_eq!(cluster.offsets_from(broker, start).await.unwrap()[0], start);
+            }
+        });
+    }
+}
+
+#[test]
+fn segments_that_retention_has_deleted_are_no_damage_after_a_power_failure() {
+    Cluster::with(async |cluster| {
+        assert!(cluster.configure(2, "file.delete.delay.ms", "0").await);
+        assert!(cluster.configure(2, "retention.bytes", "1").await);
+        cluster.fill_segment().await;
+        cluster.hold_repairs(4, true);
+        cluster.control.power_loss(cluster.node(4).machine);
+        cluster.node(4).boot(&cluster.control);
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!((cluster.log_start().await, cluster.damage_report(4).await), (8, None));
+    });
+}
+
 /// Flips a bit in the header of the batch at `offset`, and reads it. The first segment has the offsets up to 7. It is large, so a
 /// start reads only its first batch and its last ones.
 fn flip_and_read(bit: usize, offset: i64, is_sealed: bool, is_leader: bool) {

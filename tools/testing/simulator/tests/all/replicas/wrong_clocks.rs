@@ -14,7 +14,7 @@ const MONTH_MS: i64 = 30 * 24 * HOUR_MS;
 const SETTLED: Duration = Duration::from_secs(15);
 
 impl Cluster {
-    async fn log_start(&self) -> i64 {
+    pub async fn log_start(&self) -> i64 {
         let request = list_offsets_request("t", 0, -2);
         let listed = self.have_done(1, &request, |it| it.topics[0].partitions[0].error_code);
         listed.await.topics[0].partitions[0].offset
@@ -26,7 +26,9 @@ impl Cluster {
             member.stop(&self.control).await;
             self.control.set_wall_clock_skew(member.machine, ms);
         }
-        members.iter().for_each(|member| member.boot(&self.control));
+        for member in members {
+            member.boot(&self.control);
+        }
         sleep(SETTLED).await;
     }
 }
