@@ -70,6 +70,42 @@ mod tests {
     }
 
     #[test]
+    fn a_jwks_url_needs_a_handler_and_unsigned_tokens_need_none() {
+        const OWN: &str = "listener.name.a.oauthbearer.sasl";
+        const URL: &str = "sasl.oauthbearer.jwks.endpoint.url=https://localhost/keys";
+        const CLASSES: &str = "org.apache.kafka.common.security.oauthbearer";
+        let why = |more: &str| {
+            let lines = format!(
+                "sasl.enabled.mechanisms=OAUTHBEARER\nsasl.mechanism.inter.broker.protocol=OAUTHBEARER\n{WITH_CONTROLLER}\n\
+                 {OWN}.jaas.config={CLASSES}.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub=\"node\";\n{more}"
+            );
+            refusal("SASL_PLAINTEXT", &lines)
+        };
+        assert!(why(URL).contains("has no handler that checks signatures"), "{}", why(URL));
+        let handler = format!(
+            "{OWN}.server.callback.handler.class={CLASSES}.OAuthBearerValidatorCallbackHandler"
+        );
+        assert_eq!(why(&format!("{URL}\n{handler}")), "");
+        let unsigned = handler.replace("OAuthBearerV", "internals.unsecured.OAuthBearerUnsecuredV");
+        assert_eq!(why(&format!("{URL}\n{unsigned}")), "");
+        assert_eq!(why(""), "");
+    }
+
+    #[test]
+    fn a_policy_needs_its_authorizer() {
+        let load = |more: &str| {
+            let text = format!(
+                "process.roles=controller\nnode.id=9\ncontroller.quorum.voters=9@h:9093\nlisteners=CONTROLLER://:9093\n\
+                 controller.listener.names=CONTROLLER\nflowstone.opa.policy.path=kafka.rego\n{more}"
+            );
+            Config::load(Some(File { name: "f", bytes: text.as_bytes() }), &[]).err()
+        };
+        let why = load("").expect("it is refused").to_string();
+        assert!(why.contains("no request would be checked against that policy"), "{why}");
+        assert!(load("authorizer.class.name=org.openpolicyagent.kafka.OpaAuthorizer").is_none());
+    }
+
+    #[test]
     fn tls_settings_are_checked() {
         assert_eq!(tls("plain", ""), "");
         for (identity, more, cause) in [

@@ -3,7 +3,7 @@
 use super::decoys::LastDecoys;
 use super::signing_keys::{SigningKeys, Times};
 use crate::delegation::Delegation;
-use anyhow::{Context, Error};
+use anyhow::{Context, Error, ensure};
 use flowstone_config::{Config, JAAS, List, SaslMechanism, Value, mechanism_key};
 use flowstone_gssapi::Acceptor;
 use flowstone_runtime::wall_clock;
@@ -23,6 +23,12 @@ use tracing::warn;
 
 /// The login module of SCRAM. The credentials are in the metadata log.
 const SCRAM_MODULE: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";
+
+/// Kafka's handler for signed tokens.
+const SIGNED_HANDLER: &str =
+    "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler";
+/// Kafka's handler for unsigned tokens.
+const UNSIGNED_HANDLER: &str = "org.apache.kafka.common.security.oauthbearer.internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler";
 
 /// The key with the URL of the identity provider's keys.
 const KEYS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
@@ -249,13 +255,16 @@ fn bearer(config: &Config, listener: &str, module: &LoginModule) -> anyhow::Resu
         let keys = SigningKeys::new(Strimzi::URL, rules.place.clone(), times);
         return Ok(Bearer { validator: Validator::Strimzi(rules), keys: Some(keys) });
     }
+    let handler_key = mechanism_key(listener, OWN, HANDLER);
+    ensure!(
+        !handler.trim().is_empty() || text("jwks.endpoint.url").is_empty(),
+        "{KEYS_URL} is set, but listener {listener} has no handler that checks signatures, so anybody could authenticate as any \
+         user. Set {handler_key}={SIGNED_HANDLER}. For unsigned tokens, set that key to {UNSIGNED_HANDLER}"
+    );
     if !handler.trim().ends_with(".OAuthBearerValidatorCallbackHandler") {
         warn!(
             "listener {listener} accepts unsigned OAuth tokens: anybody can authenticate as any user. For signed \
-             tokens, set {} to org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler, and \
-             {}",
-            mechanism_key(listener, OWN, HANDLER),
-            KEYS_URL
+             tokens, set {handler_key} to {SIGNED_HANDLER}, and {KEYS_URL}"
         );
         let validator = Validator::Unsigned(Unsigned::new(module).map_err(Error::msg)?);
         return Ok(Bearer { validator, keys: None });

@@ -133,6 +133,14 @@ fn access(settings: &Settings, protocols: &[(String, SecurityProtocol)], found: 
         );
         found.push(("authorizer.class.name", text));
     }
+    let key = "flowstone.opa.policy.path";
+    if !settings.has_policy() && settings.opa_policy_path.as_ref().is_some_and(|it| !it.is_empty())
+    {
+        let text = format!(
+            "{key} is set, but no request would be checked against that policy: set authorizer.class.name={OPA_AUTHORIZER}, or remove the key"
+        );
+        found.push((key, text));
+    }
     for (kind, claim) in settings.claim_principals() {
         let key = "flowstone.claims.principals";
         if kind.is_empty() || claim.is_empty() {

@@ -112,11 +112,9 @@ fn warn_of_access(layers: &Layers, warnings: &mut Vec<String>) {
             ));
         }
     }
-    for key in ["opa.authorizer.url", "flowstone.opa.policy.path"] {
-        if layers.fixed.contains_key(key) && layers.effective(authorizer) != Some(OPA_AUTHORIZER) {
-            warnings
-                .push(format!("{key} has no effect, because {authorizer} is not {OPA_AUTHORIZER}"));
-        }
+    let key = "opa.authorizer.url";
+    if layers.fixed.contains_key(key) && layers.effective(authorizer) != Some(OPA_AUTHORIZER) {
+        warnings.push(format!("{key} has no effect, because {authorizer} is not {OPA_AUTHORIZER}"));
     }
     let users = layers.effective("super.users").unwrap_or_default();
     if users.contains(",User:") || users.contains(", User:") {

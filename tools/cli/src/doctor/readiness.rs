@@ -230,6 +230,11 @@ fn metrics(broker: &Broker) -> Finding {
         _ if is_loopback(host) => {
             "Prometheus can read them on this host only. Set flowstone.metrics.listener=0.0.0.0:9644 if it runs elsewhere."
         }
+        _ if security::is_set(broker, "authorizer.class.name")
+            && !security::is_set(broker, "flowstone.metrics.password") =>
+        {
+            "Anybody who reaches this address can read the names of topics, groups and users, whatever the ACLs say. Set flowstone.metrics.password, and give it to Prometheus."
+        }
         _ => return Finding::good(CHECK, found),
     };
     Finding::new(CHECK, State::Warning, found, advice)

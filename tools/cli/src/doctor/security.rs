@@ -11,7 +11,10 @@ const ANONYMOUS: &str = "User:ANONYMOUS";
 /// Every point.
 pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let brokers = cluster.brokers.iter().filter(|broker| !broker.settings.is_empty());
-    let findings = brokers.flat_map(|it| [listeners(cluster, it), identities(it), access(it)]);
+    let findings = brokers.flat_map(|it| {
+        let usual = [listeners(cluster, it), identities(it), access(it)];
+        usual.into_iter().chain(unsigned_tokens(it)).chain(foreign_certificates(it))
+    });
     findings.chain(cluster.grants.as_deref().map(acls)).collect()
 }
 
@@ -61,11 +64,8 @@ fn listeners(cluster: &ClusterFacts, broker: &Broker) -> Finding {
 
 fn identities(broker: &Broker) -> Finding {
     const CHECK: &str = "identities";
-    let needs_certificate = |name: &str| {
-        let own = broker.setting(&format!("listener.name.{}.ssl.client.auth", name.to_lowercase()));
-        let value = if own.is_empty() { broker.setting("ssl.client.auth") } else { own };
-        value.eq_ignore_ascii_case("required")
-    };
+    let needs_certificate =
+        |name: &str| of_listener(broker, name, "ssl.client.auth").eq_ignore_ascii_case("required");
     let nameless = open_listeners(broker).filter(|name| match protocol(broker, name).as_str() {
         "PLAINTEXT" => true,
         "SSL" => !needs_certificate(name),
@@ -79,6 +79,53 @@ fn identities(broker: &Broker) -> Finding {
     let found = format!("broker {}: anonymous clients on {}", broker.id, some_of(&nameless));
     let advice = "ACLs, quotas and the audit log cannot tell them apart. Use SASL, or TLS with ssl.client.auth=required.";
     Finding::new(CHECK, State::Warning, found, advice)
+}
+
+/// The value of a key for one listener, or else for all.
+fn of_listener<'a>(broker: &'a Broker, listener: &str, key: &str) -> &'a str {
+    let own = broker.setting(&format!("listener.name.{}.{key}", listener.to_lowercase()));
+    if own.is_empty() { broker.setting(key) } else { own }
+}
+
+/// Whether a key has a value. A broker does not tell the value of a secret.
+pub fn is_set(broker: &Broker, key: &str) -> bool {
+    broker.settings.get(key).is_some_and(|it| {
+        it.value.as_ref().map_or(it.is_from_start() || it.is_dynamic(), |text| !text.is_empty())
+    })
+}
+
+fn unsigned_tokens(broker: &Broker) -> Option<Finding> {
+    let takes_unsigned = |name: &&str| {
+        let key = format!(
+            "listener.name.{}.oauthbearer.sasl.server.callback.handler.class",
+            name.to_lowercase()
+        );
+        let is_signed = is_set(broker, &key) && !broker.setting(&key).contains("Unsecured");
+        let mechanisms = of_listener(broker, name, "sasl.enabled.mechanisms").to_uppercase();
+        protocol(broker, name).starts_with("SASL")
+            && mechanisms.contains("OAUTHBEARER")
+            && !is_signed
+    };
+    let names: Vec<_> = open_listeners(broker).filter(takes_unsigned).map(str::to_owned).collect();
+    let found = format!("broker {}: unsigned tokens on {}", broker.id, some_of(&names));
+    let advice = "Anybody can authenticate as any user. Set sasl.server.callback.handler.class and the JWKS URL: see docs/authentication.md.";
+    (!names.is_empty()).then(|| Finding::new("OAuth", State::Warning, found, advice))
+}
+
+fn foreign_certificates(broker: &Broker) -> Option<Finding> {
+    let trusts_host = |name: &&str| {
+        let prefixes = [format!("listener.name.{}.", name.to_lowercase()), String::new()];
+        let has = |key| prefixes.iter().any(|prefix| is_set(broker, &format!("{prefix}{key}")));
+        let asks = of_listener(broker, name, "ssl.client.auth").to_lowercase();
+        protocol(broker, name) == "SSL"
+            && matches!(&*asks, "required" | "requested")
+            && !has("ssl.truststore.location")
+            && !has("ssl.truststore.certificates")
+    };
+    let names: Vec<_> = open_listeners(broker).filter(trusts_host).map(str::to_owned).collect();
+    let found = format!("broker {}: none for {}", broker.id, some_of(&names));
+    let advice = "A certificate of any CA that the host trusts is accepted, also of a public CA. Set ssl.truststore.location.";
+    (!names.is_empty()).then(|| Finding::new("truststore", State::Warning, found, advice))
 }
 
 fn access(broker: &Broker) -> Finding {

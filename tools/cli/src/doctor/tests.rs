@@ -21,11 +21,13 @@ fn broker(id: i32) -> Broker {
         ("default.replication.factor", "3"),
         ("flowstone.durability", "flushed"),
         ("flowstone.metrics.listener", "0.0.0.0:9644"),
+        ("flowstone.metrics.password", "set"),
         ("listener.security.protocol.map", "CLIENTS:SSL,LOCAL:PLAINTEXT,CONTROLLER:SSL"),
         ("listeners", "CLIENTS://:9092,LOCAL://localhost:9093"),
         ("log.retention.hours", "168"),
         ("process.roles", "broker"),
         ("ssl.client.auth", "required"),
+        ("ssl.truststore.location", "/etc/flowstone/ca.pem"),
     ];
     let settings = settings.map(|(key, value)| (key.to_owned(), setting(value)));
     Broker {
@@ -480,6 +482,17 @@ fn each_point_that_is_not_ready_is_found_and_named() {
         (|it| set(it, "flowstone.durability", "written"), "durability", Warning, "written"),
         (|it| set(it, "auto.create.topics.enable", "true"), "topic creation", Warning, "clients"),
         (|it| set(it, "flowstone.metrics.listener", ""), "metrics", Warning, "off"),
+        (|it| set(it, "flowstone.metrics.password", ""), "metrics", Warning, "0.0.0.0:9644"),
+        (|it| set(it, "ssl.truststore.location", ""), "truststore", Warning, "none for CLIENTS"),
+        (
+            |it| {
+                set(it, "listener.security.protocol.map", "CLIENTS:SASL_SSL,CONTROLLER:SSL");
+                set(it, "sasl.enabled.mechanisms", "PLAIN,OAUTHBEARER");
+            },
+            "OAuth",
+            Warning,
+            "unsigned tokens on CLIENTS",
+        ),
         (
             |it| set(it, "flowstone.metrics.listener", "127.0.0.1:9644"),
             "metrics",
