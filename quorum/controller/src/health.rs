@@ -11,7 +11,7 @@
 use crate::active::Active;
 use crate::change::{Mover, is_known, is_online};
 use crate::leader_changes::LeaderChanges;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::fmt;
 use core::time::Duration;
@@ -99,6 +99,14 @@ pub(crate) struct Health {
     pub leader_changes: LeaderChanges,
     /// The offset of the last record with which this controller has fenced a broker.
     pub last_fencing: Offset,
+}
+
+/// What a successor of the witness must leave to a partition whose ISR is on both sides of a cut.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SplitIsrs {
+    MustStayWritable,
+    /// It commits nothing under the witness either. With a leader, the other replicas of that side can join the ISR.
+    NeedOnlyALeader,
 }
 
 impl Active {
@@ -220,7 +228,33 @@ impl Active {
         // A successor gives each broker a whole session again, and brokers get no metadata until they have found it. So this
         // controller first fences the brokers that it does not hear, and waits until the others have read that.
         let has_finished = self.is_read_by_all(self.health.last_fencing);
-        (has_finished || self.may_be_split_from(voter)) && self.keeps_writable_with(voter)
+        if !has_finished && !self.may_be_split_from(voter) {
+            return false;
+        }
+        let is_better =
+            |other: &NodeId| self.keeps_writable_with(*other, SplitIsrs::MustStayWritable);
+        let has_better = self.reached_voters().iter().any(is_better);
+        let split =
+            if has_better { SplitIsrs::MustStayWritable } else { SplitIsrs::NeedOnlyALeader };
+        self.keeps_writable_with(voter, split)
+    }
+
+    /// The voters that an active broker reaches.
+    fn reached_voters(&self) -> BTreeSet<NodeId> {
+        let active = self.image.brokers.keys().filter(|id| self.image.is_active(**id));
+        active.filter_map(|id| self.voters_reached_by(*id)).flatten().copied().collect()
+    }
+
+    /// `None` for a broker of Apache Kafka or of an older release.
+    fn voters_reached_by(&self, broker: NodeId) -> Option<&Vec<NodeId>> {
+        self.sessions.get(broker)?.reached_voters.as_ref()
+    }
+
+    /// Whether two members of an ISR reach different voters, and none in common. The link between their sites is cut.
+    fn is_split(&self, isr: &[NodeId]) -> bool {
+        let reports =
+            || isr.iter().filter_map(|id| self.voters_reached_by(*id)).filter(|it| !it.is_empty());
+        reports().any(|one| reports().any(|other| one.iter().all(|it| !other.contains(it))))
     }
 
     /// Whether an active broker reaches other voters but not `voter`, or does not tell. Only `voter` would fence that broker.
@@ -232,18 +266,17 @@ impl Active {
     }
 
     /// Whether no partition would stop if `voter` were the active controller. That one fences the brokers that do not reach it.
-    fn keeps_writable_with(&self, voter: NodeId) -> bool {
-        // `None` for a broker of Apache Kafka or of an older release.
-        let reaches = |broker: NodeId| {
-            let reached = self.sessions.get(broker)?.reached_voters.as_ref()?;
-            Some(reached.contains(&voter))
-        };
+    fn keeps_writable_with(&self, voter: NodeId, split: SplitIsrs) -> bool {
+        let reaches = |broker: NodeId| Some(self.voters_reached_by(broker)?.contains(&voter));
         let keeps_writable = |topic: Uuid, partition: &Partition| {
             // If all replicas are in sync, each side of a cut has its share of the ISR.
             let is_complete = partition.isr.len() == partition.replicas.len();
             let staying = partition.isr.iter().filter(|it| reaches(**it).unwrap_or(is_complete));
             let staying = staying.count();
-            staying == partition.isr.len() || staying >= self.rules(topic).min_isr.max(1)
+            let needs_only_leader =
+                split == SplitIsrs::NeedOnlyALeader && self.is_split(&partition.isr);
+            let needed = if needs_only_leader { 1 } else { self.rules(topic).min_isr.max(1) };
+            staying == partition.isr.len() || staying >= needed
         };
         self.image.topics.iter().all(|topic| {
             let mut led = topic.partitions().filter(|(_, it)| it.leader != NodeId::NONE);

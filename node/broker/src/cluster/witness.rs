@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 /// How often an active witness looks for a successor.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The least time between two resignations. If no other voter can win, the witness must lead long enough to fence brokers.
+/// The pause after a resignation after which no other voter has led. If no other voter can win, the witness must lead long enough to fence brokers.
 const RESIGNATIONS_APART: Duration = Duration::from_secs(30);
 /// A witness that has found no successor for this long logs that. The fencing of a lost room takes less by default.
 const WARN_AFTER: Duration = Duration::from_secs(15);
@@ -37,7 +37,10 @@ pub async fn keep_resigning(quorum: MetadataQuorum) {
                 "this voter is a witness (flowstone.controller.witness): resigning, because voter {successor} has caught up"
             );
             warn_at = None;
-            sleep(RESIGNATIONS_APART).await;
+            let until = now().after(RESIGNATIONS_APART);
+            while now() < until && quorum.last_append_of_other_leader().is_none() {
+                sleep(POLL_INTERVAL).await;
+            }
         } else {
             if now() >= *warn_at.get_or_insert(now().after(WARN_AFTER)) {
                 warn_at = Some(Instant::NEVER);

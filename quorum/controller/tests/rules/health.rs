@@ -304,6 +304,15 @@ fn a_witness_hands_over_only_to_a_voter_that_the_isrs_reach() {
     }
     tell(&mut cluster, [None; 4]);
     assert_eq!(successors(&cluster), [false, false]);
+
+    cluster.expand(t, 0, &[1, 3]);
+    tell(&mut cluster, [11, 11, 12, 12].map(Some));
+    assert_eq!(successors(&cluster), [true, true], "an ISR across the cut commits nothing anyway");
+    for (id, voters) in [(1, &[11, 12][..]), (3, &[12])] {
+        let epoch = cluster.epoch(id);
+        cluster.controller.reaches(NodeId(id), epoch, Some(nodes(voters)));
+    }
+    assert_eq!(successors(&cluster), [false, true], "only one link is down");
 }
 
 /// A witness has just won the election, and hears only these brokers. Brokers 1 and 2 are in the room of voter 11, and the
