@@ -351,6 +351,14 @@ histories! {
     a_written_topic_outlasts_the_power_cut_of_its_leader_and_changes_of_its_mode:
         "three-nodes short-timeouts plain written acks-all idempotent; +2000 cut-power leader plain 1000; \
          +500 switch-durability leader plain 1; +500 switch-durability leader plain 1; +9000 cut-power leader plain 1000",
+    a_power_cut_of_the_only_replica_revives_no_aborted_record_and_lets_no_group_skip:
+        "one-node short-timeouts plain written acks-all transactions groups share-group; +0 cut-all-power leader plain 1000 x2",
+    a_power_cut_of_all_replicas_revives_no_aborted_record_and_lets_no_group_skip:
+        "three-nodes short-timeouts plain written acks-all transactions groups share-group; +0 cut-all-power leader plain 1000",
+    a_single_node_that_starts_with_a_wrong_clock_deletes_nothing:
+        "one-node short-timeouts plain acks-all groups; +500 wrong-clock leader plain 500; +3000 kill leader plain 500",
+    a_leader_that_starts_with_a_wrong_clock_deletes_nothing:
+        "three-nodes short-timeouts eager-balance plain acks-all; +500 wrong-clock leader plain 500; +9000 stop follower plain 500",
     no_id_names_two_schemas_through_kills_and_moves:
         "three-nodes short-timeouts plain acks-all quiet registry; +500 pause leader plain 5000; +6000 move-leader leader plain 1; \
          +1000 kill leader plain 2000",

@@ -398,12 +398,15 @@ pub async fn switch_tiering(run: &Run, _: Step) -> Option<()> {
 
 /// Changes a topic from `written` to `flushed`, or back.
 pub async fn switch_durability(run: &Run, step: Step) -> Option<()> {
-    let resource = flowstone_metadata::ConfigResource::topic(step.topic);
-    let is_written = run.site().image().config(&resource, DURABILITY) == Some("written");
-    let mode = if is_written { "flushed" } else { "written" };
+    let mode = if is_written(run, step.topic) { "flushed" } else { "written" };
     run.tell(format_args!("make {} {mode}", step.topic));
     configure(run, step.topic, &[(DURABILITY, mode)]).await;
     Some(())
+}
+
+pub fn is_written(run: &Run, topic: &str) -> bool {
+    let resource = flowstone_metadata::ConfigResource::topic(topic);
+    run.site().image().config(&resource, DURABILITY) == Some("written")
 }
 
 pub async fn local_start(run: &Run, TopicPartition { topic, index }: TopicPartition) -> i64 {

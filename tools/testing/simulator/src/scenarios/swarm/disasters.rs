@@ -14,7 +14,9 @@ use flowstone_wire::messages::create_topics_request::CreatableTopic;
 use flowstone_wire::tiered::RestoreTopic;
 use flowstone_wire::topic_name;
 
-use super::commands::{configure, local_start};
+use super::audit::audit;
+use super::clients::{Producer, Style};
+use super::commands::{configure, is_written, local_start};
 use super::faults::Harm;
 use super::history::Step;
 use super::ledger::{ANY_OFFSET, Acks, Excuse};
@@ -65,6 +67,39 @@ async fn start_nodes(run: &Run) {
     run.disturbed_at.set(now());
     run.until_calm().await;
     run.kafka.take();
+}
+
+/// All nodes lose power at once, so `written` topics may lose their ends. No aborted record returns, and no group skips a later record.
+pub async fn cut_all_power(run: &Run, step: Step) -> Option<()> {
+    let name = "a power failure of all replicas of a written topic";
+    let site = run.site();
+    run.until_calm().await;
+    audit(run).await;
+    sleep(UNDISTURBED + step.length.min(START)).await;
+    run.tell("cut the power of all nodes");
+    site.witness().dismiss();
+    site.members.iter().for_each(|member| run.cut_power(member));
+    halt(run).await;
+    let before = Instant(0)..now();
+    let written: Vec<_> =
+        run.partitions().into_iter().filter(|it| is_written(run, it.topic)).collect();
+    for partition in &written {
+        run.excuse(Excuse::of(*partition, name, ANY_OFFSET, before.clone()));
+    }
+    run.calm_watermarks.take();
+    start_nodes(run).await;
+    for partition in written {
+        let mut producer = Producer::new(run, partition, "audit", Style::AcksAll);
+        let began = now();
+        while let Err(error) = producer.write().await {
+            run.wait_again(began, format!("a write fails: {partition}: {error}")).await;
+        }
+        let first_new = run.ledger.borrow().last_offset(partition).expect("it is acknowledged");
+        groups::judge_not_beyond(run, partition, first_new).await;
+        groups::excuse(run, partition, name, before.clone());
+    }
+    run.clients.release();
+    Some(())
 }
 
 /// One broker gets an empty disk, while the others are in sync.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_runtime::sim::{Control, DiskFaults, DiskOperation, MachineId, World};
-use flowstone_runtime::{now, random_u64};
+use flowstone_runtime::{now, random_u64, sleep, spawn};
 use flowstone_types::{Instant, NodeId};
 
 use super::clients;
@@ -25,6 +25,8 @@ use crate::scenarios::cluster::stalls::{FETCHERS, ROOMS};
 const RAFT_CLIENTS: &str = "raft-client-";
 /// systemd kills a node that takes this long to stop.
 const KILLED_AFTER: Duration = Duration::from_secs(10);
+/// How long a node runs with a wrong clock. It may lead partitions again in that time.
+const WRONG_CLOCK_LASTS: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Harm {
@@ -296,7 +298,7 @@ pub fn kill(run: &Run, step: Step) -> Option<()> {
 }
 
 /// With `written` topics, Apache Kafka is certain to lose nothing only if the other replicas have all records, and two of them
-/// are required. Otherwise the node is only killed. The scenario `follower` cuts the power of a single log.
+/// are required. Otherwise the node is only killed. The row `cut-all-power` has the cuts that lose records.
 pub fn cut_power(run: &Run, step: Step) -> Option<()> {
     let has_other_copies = run.site().brokers().count() >= 3
         && !["min-isr-1", "spare-broker", "unclean-elections"].iter().any(|row| run.has(row))
@@ -306,6 +308,21 @@ pub fn cut_power(run: &Run, step: Step) -> Option<()> {
         return kill(run, step);
     }
     strike(run, step, Harm::Down).map(|member| run.cut_power(member))
+}
+
+/// A node is killed, and its next process finds a clock that is ahead of any retention. The clock is corrected a while later.
+pub fn start_with_wrong_clock(run: &Run, step: Step) -> Option<()> {
+    let member = strike(run, step, Harm::Down)?;
+    run.crash(member);
+    let (control, machine) = (run.control.clone(), member.machine);
+    // Two nodes with the same wrong time confirm each other.
+    let ahead_ms = clients::MONTH_MS + (random_u64() % (12 * clients::MONTH_MS) as u64) as i64;
+    control.set_wall_clock_skew(machine, ahead_ms);
+    spawn(async move {
+        sleep(step.length + WRONG_CLOCK_LASTS).await;
+        control.set_wall_clock_skew(machine, 0);
+    });
+    Some(())
 }
 
 pub fn stop(run: &Run, step: Step) -> Option<()> {

@@ -86,11 +86,26 @@ pub async fn offsets(
 
 /// Judges the offsets of a group in a calm cluster.
 pub async fn judge(run: &Run, group: &'static str) {
+    judge_offsets(run, group, &calm_offsets(run, group).await);
+}
+
+/// Judges that each group is yet to get the record at `offset`, which has arrived while the clients were held.
+pub async fn judge_not_beyond(run: &Run, partition: TopicPartition, offset: i64) {
+    for group in all(run) {
+        let found = calm_offsets(run, group).await.get(&partition).copied();
+        assert!(
+            found <= Some(offset),
+            "Kept: a committed offset skips records: {group} has {found:?} in {partition}, and {offset} is new"
+        );
+    }
+}
+
+async fn calm_offsets(run: &Run, group: &'static str) -> Offsets {
     let found = run.insist("OffsetFetch", async |client| {
         let coordinator = client.coordinator(group).await?;
         offsets(run, client, coordinator, group).await
     });
-    judge_offsets(run, group, &found.await);
+    found.await
 }
 
 fn judge_offsets(run: &Run, group: &'static str, found: &Offsets) {

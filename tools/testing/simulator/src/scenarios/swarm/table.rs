@@ -154,6 +154,7 @@ pub static ROWS: &[Row] = &[
 
     row("kill", 20, &[], Kind::Fault(faults::kill)),
     row("cut-power", 10, &[], Kind::Fault(faults::cut_power)),
+    row("wrong-clock", 8, &[], Kind::Fault(faults::start_with_wrong_clock)),
     row("stop", 6, &[], Kind::Fault(faults::stop)),
     row("pause", 15, &[], Kind::Fault(faults::pause)),
     row("isolate", 10, SEVERAL, Kind::Fault(faults::isolate)),
@@ -193,6 +194,7 @@ pub static ROWS: &[Row] = &[
     row("switch-tiering", 30, &["tiered"], command!(commands::switch_tiering)),
     row("replace-configs", 12, &[], command!(topic_tool::apply)),
     row("switch-durability", 60, &["written"], command!(commands::switch_durability)),
+    row("cut-all-power", 80, &["written", "!second-site", "!live-backup", "!unclean-elections"], command!(disasters::cut_all_power)),
     row("revoke", 50, &["guests"], command!(guests::revoke)),
     row("wipe-broker", 6, &["!one-node", "!dynamic-quorum"], command!(disasters::wipe_broker)),
     row("unmount-disk", 80, &["two-disks"], command!(disasters::unmount_disk)),
