@@ -121,6 +121,9 @@ impl Leader<'_> {
             return self.continue_behind(rival, true).await;
         }
         remote.observe()?;
+        let image = remote.tier.base.view.image();
+        let unclean_epoch = image.topics.partition(remote.id).and_then(|it| it.unclean_epoch);
+        remote.change(|it| it.note_unclean_epoch(unclean_epoch));
         let found = remote.reconcile(self.term)?;
         match remote.ask(|_, log| remote.admission.borrow().judge(&found, log))? {
             Decision::Agree => self.agree()?,

@@ -17,6 +17,7 @@
 
 use crate::active::Active;
 use crate::partitions::default_directory;
+use crate::tiered::is_tiered;
 use alloc::vec;
 use alloc::vec::Vec;
 use flowstone_metadata::features::{self, ELR_VERSION};
@@ -144,6 +145,9 @@ impl<'a> Change<'a> {
                 self.isr = vec![leader];
                 eligible.clear();
                 self.recovering = true;
+                if is_tiered(self.image, self.id.topic) {
+                    before.add_unclean_epoch(&mut record.unknown_tags);
+                }
             }
         }
         // A leader with enough in-sync replicas commits records that the others lack.

@@ -152,17 +152,21 @@ fn raise_epochs(image: &Image, topic: &Topic, leader_epoch: LeaderEpoch) -> Deci
     Decision::each(records, existing)
 }
 
+/// Whether a topic has `remote.storage.enable=true`.
+pub(crate) fn is_tiered(image: &Image, topic: Uuid) -> bool {
+    let configs = image
+        .topics
+        .with_id(topic)
+        .and_then(|it| image.configs.get(&ConfigResource::topic(&it.name)));
+    configs.is_some_and(|it| TopicTiering::is_set(it))
+}
+
 impl Active {
     /// An operator's unclean election, if the log directories of all running replicas are gone. The leader of a tiered partition
     /// begins a log on a new disk, and continues behind the store's records.
     pub(crate) fn elect_new_disk(&self, id: PartitionId) -> Option<MetadataRecord> {
         let image = &self.image;
-        let topic = self.image.topics.with_id(id.topic)?;
-        image
-            .configs
-            .get(&ConfigResource::topic(&topic.name))
-            .filter(|it| TopicTiering::is_set(it))?;
-        let before = topic.partition(id.index)?;
+        let before = image.topics.partition(id).filter(|_| is_tiered(image, id.topic))?;
         let broker = *before.replicas.iter().find(|it| image.is_active(**it))?;
         let mut change = Change::new(self, id, before, self.rules(id.topic), Mover::Nobody);
         change.election = Election::Unclean;

@@ -335,6 +335,7 @@ fn partition_from(record: PartitionRecord) -> Result<Partition, ReplayError> {
         partition_epoch: record.partition_epoch,
         recovering: recovering(record.leader_recovery_state)?,
         recovered_ends: crate::recovered::read(&record.unknown_tags).unwrap_or_default(),
+        unclean_epoch: crate::unclean::read(&record.unknown_tags),
     })
 }
 
@@ -402,6 +403,7 @@ impl Partition {
         if let Some(ends) = crate::recovered::read(&change.unknown_tags) {
             after.recovered_ends = ends;
         }
+        after.unclean_epoch = crate::unclean::read(&change.unknown_tags).or(self.unclean_epoch);
         after.partition_epoch = self.partition_epoch + 1;
         Ok(after)
     }

@@ -33,6 +33,7 @@ mod replay;
 mod snapshot;
 pub mod snapshot_file;
 mod topics;
+mod unclean;
 
 pub use acls::{AclResources, Acls};
 pub use address_range::AddressRange;

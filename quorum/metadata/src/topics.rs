@@ -215,6 +215,8 @@ pub struct Partition {
     pub recovering: bool,
     /// The leaders that began with a log that may have lost its end, the oldest first.
     pub recovered_ends: Box<[RecoveredEnd]>,
+    /// The leader epoch of the last unclean election while its topic was tiered.
+    pub unclean_epoch: Option<LeaderEpoch>,
 }
 
 impl Partition {
@@ -235,6 +237,7 @@ impl Partition {
             partition_epoch: 0,
             recovering: false,
             recovered_ends: Box::default(),
+            unclean_epoch: None,
         }
     }
 
@@ -256,6 +259,9 @@ impl Partition {
         let told = version.partition_version();
         let mut unknown_tags = UnknownTags::default();
         recovered::write(&self.recovered_ends, &mut unknown_tags);
+        if let Some(epoch) = self.unclean_epoch {
+            crate::unclean::write(epoch, &mut unknown_tags);
+        }
         PartitionRecord {
             partition_id: id.index,
             topic_id: id.topic,

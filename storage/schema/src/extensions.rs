@@ -104,6 +104,8 @@ extensions! {
         "The controller asks the leaders of these partitions for their hand-over.";
     RECOVERED_ENDS = 10_000, "PartitionRecord and PartitionChangeRecord",
         "The leader epochs that began with a recovered log, and where that log ended.";
+    UNCLEAN_EPOCH = 10_001, "PartitionRecord and PartitionChangeRecord",
+        "For a tiered topic: the leader epoch of the last unclean election.";
     COMMITTED_IN_EPOCH = 10_000, "OffsetCommitValue",
         "For a topic that is not flushed: the partition's leader epoch at the commit.";
     INSPECTED_EPOCH = 10_100, "RegisterBrokerRecord",

@@ -88,6 +88,8 @@ pub struct Admission {
     is_loss_accepted: bool,
     /// Whether the log has given up records as a follower since it was opened.
     is_truncated: bool,
+    /// The partition's last unclean election, which may have been before this process began.
+    unclean_epoch: Option<LeaderEpoch>,
     led_epoch: Option<LeaderEpoch>,
     access: Access,
 }
@@ -143,6 +145,11 @@ impl Admission {
     pub fn elected_uncleanly(&mut self, end: Offset) {
         self.opened(end);
         self.is_loss_accepted = end > Offset::ZERO;
+    }
+
+    /// Takes the leader epoch of the partition's last unclean election.
+    pub const fn note_unclean_epoch(&mut self, epoch: Option<LeaderEpoch>) {
+        self.unclean_epoch = epoch;
     }
 
     /// Tiered storage was just turned on for this leader. If the metadata is a copy, the store may have other records at any
@@ -230,7 +237,10 @@ impl Admission {
 
     /// Judges a whole listing.
     pub fn judge(&self, found: &Reconciliation, log: History<'_>) -> Decision<Ahead> {
-        let is_replaced = self.unconfirmed_from.is_some_and(|it| found.is_replaced_from(it, log))
+        // That election has given up the store's later records. An empty log never replaces the store's history.
+        let is_given_up = |from| from > Offset::ZERO && found.store_epoch < self.unclean_epoch;
+        let doubted_from = self.unconfirmed_from.filter(|from| !is_given_up(*from));
+        let is_replaced = doubted_from.is_some_and(|it| found.is_replaced_from(it, log))
             || (found.rival.is_some() && self.access == Access::ShutOut);
         let has_left_store = found.ahead.is_none() && is_replaced && !self.is_loss_accepted;
         if found.has_different || has_left_store {
@@ -474,7 +484,14 @@ mod tests {
         let different = Reconciliation { has_different: true, ..rival.clone() };
         let unconfirmed = after(leader(10, Holding), |it| it.doubt(Offset(8)));
         let behind = Conflict::Behind(Some(AHEAD.end));
+        let elected = |epoch, from| {
+            let it = after(leader(10, Holding), |it| it.doubt(Offset(from)));
+            after(it, |it| it.note_unclean_epoch(Some(LeaderEpoch(epoch))))
+        };
         for (it, found, compared, decision) in [
+            (elected(2, 8), &rival, Some(8), Decision::Agree),
+            (elected(1, 8), &rival, Some(8), Decision::Refuse(DIVERGED)),
+            (elected(2, 0), &rival, Some(0), Decision::Refuse(DIVERGED)),
             (leader(10, Holding), &rival, None, Decision::Agree),
             (leader(10, ShutOut), &rival, Some(0), Decision::Refuse(DIVERGED)),
             (unconfirmed, &rival, Some(8), Decision::Refuse(DIVERGED)),

@@ -54,6 +54,11 @@ fn a_log_that_is_being_emptied_serves_no_uncommitted_record() {
     pass_each(races::tiered::play, &[995_272_461]);
 }
 
+#[test]
+fn an_uncleanly_elected_leader_goes_on_after_a_restart_and_an_outage_of_the_store() {
+    pass_each(races::tiered::cases::unclean_leader_restarts_during_an_outage, &[1]);
+}
+
 /// The lowest broker starts while the store does not list the marker yet.
 #[test]
 fn a_deleted_tiered_topic_is_swept_soon_after_a_late_listing() {

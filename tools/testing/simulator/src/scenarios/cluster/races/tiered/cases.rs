@@ -67,7 +67,16 @@ pub fn follower_misses_a_disablement(world: &World) -> Stats {
 
 /// An unclean election loses uploaded records while the store is down. The former leader starts, truncates, and leads again.
 pub fn former_leader_returns_during_an_outage(world: &World) -> Stats {
-    play(world, async |run, mut clients, [first, second, _]| {
+    lose_uploaded_records(world, false)
+}
+
+/// The same, but the new leader restarts before it takes a record, and the former one stays down.
+pub fn unclean_leader_restarts_during_an_outage(world: &World) -> Stats {
+    lose_uploaded_records(world, true)
+}
+
+fn lose_uploaded_records(world: &World, restarts: bool) -> Stats {
+    play(world, async move |run, mut clients, [first, second, _]| {
         let cluster = &run.cluster;
         let mut faults = Faults::new(Rc::clone(&run.cluster));
         cluster.witness().allow_loss(SAFE);
@@ -85,16 +94,21 @@ pub fn former_leader_returns_during_an_outage(world: &World) -> Stats {
         faults.end(first, End::Kill);
         faults.start(second).await;
         run.elect(second, Election::Unclean).await;
-        faults.start(first).await;
-        run.elect(first, Election::Preferred).await;
+        let leader = if restarts { second } else { first };
+        if restarts {
+            sleep(Duration::from_secs(1)).await;
+            faults.end(second, End::Shutdown);
+        }
+        faults.start(leader).await;
+        run.elect(leader, Election::Preferred).await;
         reach("no write succeeds", async || clients.write_one(SAFE, false).await).await;
 
         // The leader uploads again only after it has compared its log with the store.
         run.store.set(Health::Good);
-        let epoch = run.state_of(first, |it| it.leads_in.is_some()).await.leads_in;
+        let epoch = run.state_of(leader, |it| it.leads_in.is_some()).await.leads_in;
         reach("the uploads stop", async || {
             clients.write_one(SAFE, false).await?;
-            let state = run.state_of(first, |_| true).await;
+            let state = run.state_of(leader, |_| true).await;
             let is_uploaded = |at| run.store.has_had(state.id, at, epoch.expect("it leads"));
             is_uploaded(kept).then_some(()).ok_or_else(|| format!("{state:?}"))
         })
