@@ -71,11 +71,11 @@ struct Seen {
 }
 
 impl Seen {
-    fn published(&self, image: &Arc<Image>, offset: Offset, delta: Option<&Delta>) {
+    fn published(&self, image: &Arc<Image>, from: Offset, offset: Offset, delta: Option<&Delta>) {
         if offset > self.newest.borrow().1 {
-            let (before, _) = self.newest.replace((Arc::clone(image), offset));
-            // The first delta of a restarted node has the whole log, from the features on. Its registrations are not new.
-            let delta = delta.filter(|it| !it.features);
+            let (before, seen) = self.newest.replace((Arc::clone(image), offset));
+            // A restarted node replays its log, from the start or from a snapshot. Those registrations are not new.
+            let delta = delta.filter(|it| !it.features && from >= seen);
             let brokers = delta.map_or_default(|it| it.brokers.clone());
             self.changes.borrow_mut().push(Change { before, after: Arc::clone(image), brokers });
         }
@@ -182,8 +182,9 @@ impl Site {
             let probe = Rc::new(probe);
             let seen = Rc::clone(&seen);
             seen.probes.borrow_mut().entry(id).or_default().push(Rc::downgrade(&probe));
+            let last = Cell::new(Offset::ZERO);
             witness.watch(&control, NodeId(id), probe, move |image, offset, delta| {
-                seen.published(image, offset, delta);
+                seen.published(image, last.replace(offset), offset, delta);
             });
         };
         member.boot_probed(&self.control, self.memory_bytes, Rc::new(started));
