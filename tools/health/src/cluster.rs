@@ -363,7 +363,9 @@ fn refusing(cluster: &ClusterFacts) -> Finding {
         why.filter(|_| partition.leader >= 0)
     });
     let evidence = partitions(cluster, |topic, partition| {
-        partition.leader >= 0 && partition.isr.len() < min_in_sync(topic, partition.replicas.len())
+        let original =
+            partition.replicas.len().saturating_sub(cluster.added(topic, partition).len());
+        partition.leader >= 0 && partition.isr.len() < min_in_sync(topic, original)
     });
     if !broken.is_empty() {
         broken.extend(evidence);
