@@ -20,9 +20,17 @@ const SHORT_TIME_MAX: Duration = Duration::from_millis(700);
 /// The brokers that are tried at a time.
 const PROBES_MAX: usize = 64;
 
-/// The addresses of the brokers at the last page. The console goes on when its bootstrap broker is lost.
+/// The addresses of the brokers. The console goes on when its bootstrap broker is lost.
 #[derive(Default)]
-pub struct Brokers(Mutex<Vec<String>>);
+pub struct Brokers(Mutex<Known>);
+
+#[derive(Clone, Default)]
+struct Known {
+    /// Those of the last page.
+    current: Vec<String>,
+    /// The last address of each node id. Brokers that stop one by one leave the metadata, and any of them may return first.
+    ever: BTreeMap<i32, String>,
+}
 
 /// The addresses that were tried for one page.
 struct Probes {
@@ -36,7 +44,7 @@ struct Probes {
 impl Brokers {
     /// Whether the cluster has ever answered. The addresses are right then.
     pub fn are_known(&self) -> bool {
-        !self.0.lock().expect("no panic").is_empty()
+        !self.0.lock().expect("no panic").current.is_empty()
     }
 
     /// A new client with the metadata of all topics, and the node ids of the brokers that answer.
@@ -52,15 +60,15 @@ impl Brokers {
             silent: BTreeMap::new(),
         };
         avoid(BTreeMap::new());
-        let known = self.0.lock().expect("no panic").clone();
+        let Known { current, mut ever } = self.0.lock().expect("no panic").clone();
         let bootstrap = addresses(common.bootstrap())?;
         let long = common.timeout.min(ANSWER_TIME_MAX);
-        probes.add(if known.is_empty() { &bootstrap } else { &known })?;
+        probes.add(if current.is_empty() { &bootstrap } else { &current })?;
         if probes.answering.is_empty() {
             // The network may be slow, or the brokers may have new addresses.
             probes.timeout = long;
             probes.silent = BTreeMap::new();
-            probes.add(&[known, bootstrap].concat())?;
+            probes.add(&[ever.values().cloned().collect(), bootstrap].concat())?;
         }
         if probes.answering.is_empty() {
             let address = some_of(&Vec::from_iter(probes.silent.keys().cloned()));
@@ -82,7 +90,8 @@ impl Brokers {
             // Only the metadata has named the silent broker, so the client has the long timeout.
             cluster = client(&probes)?;
         }
-        *self.0.lock().expect("no panic") = all;
+        ever.extend(cluster.brokers.values().map(|it| (it.id, it.address.clone())));
+        *self.0.lock().expect("no panic") = Known { current: all, ever };
         let serving = cluster.brokers.values().filter(|it| probes.answering.contains(&it.address));
         let serving = serving.map(|it| it.id).collect();
         avoid(probes.silent);
