@@ -72,8 +72,8 @@ mod tests {
     use super::*;
     use crate::migration::effective::tests::config;
 
-    const TLS: &str =
-        "listeners=SSL://:9092\ninter.broker.listener.name=SSL\nssl.keystore.location=/k\n";
+    const TLS: &str = "listeners=SSL://:9092\ninter.broker.listener.name=SSL\nssl.keystore.location=/k\n\
+        listener.security.protocol.map=SSL:SSL,CONTROLLER:PLAINTEXT\n";
 
     #[test]
     fn an_option_is_wrong_until_a_key_does_the_same() {
