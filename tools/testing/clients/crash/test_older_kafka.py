@@ -179,7 +179,7 @@ def test_a_cluster_goes_to_flowstone_and_back(run_folder, release, has_static_vo
         roll(kafka=True)
 
         removed = local.changes(f"migration clean-up -c {cluster.nodes[1].properties}")
-        assert [list(it.values()) for it in removed] == [["topic", "future", "flowstone.durability", "written"], ["broker", "3", "flowstone.drained", "true"]]
+        assert [f"{it['name']}: {it['key']}={it['value']}" for it in removed] == ["future: flowstone.durability=written", "3: flowstone.drained=true"]
         cluster.command("configs set --topic future retention.ms=7200000")
 
         transactions.stop()
