@@ -18,6 +18,8 @@ from observed import until
 from quick_build import AFTER_ALL_RELEASES, packages
 from ssh_hosts import ANSIBLE, Hosts, address, debian, name
 
+BILLING = '      billing: ["--role consumer --topic orders --group billing"]\n'
+
 pytestmark = pytest.mark.timeout(1800)
 
 
@@ -97,6 +99,20 @@ class TestTheLifeOfACluster:
         assert "has another password for shop" in fleet.refusal("configure")
         fleet.play("configure -e flowstone_confirm=yes")
         fleet.run("flowstone --command-config old/clients/shop.properties topics list")
+
+    def test_removed_access_and_a_raised_minimum_are_taken_back_only_on_request(self, fleet):
+        inventory, acls = fleet.inventory, fleet.ask("acls list")
+        fleet.write(inventory.replace("flowstone_users:\n", f"flowstone_users:\n{BILLING}"))
+        fleet.play("configure")
+        fleet.ask("configs set --brokers min.insync.replicas=3")
+        fleet.write(inventory)
+        said = fleet.refusal("configure")
+        for question in ("no longer has billing", "Allow Read on Group billing for User:billing", "min.insync.replicas=3, which would be lowered to 2"):
+            assert question in said
+        fleet.play("configure -e flowstone_confirm=yes")
+        assert (fleet.ask("acls list"), [it for it in fleet.ask("users list") if it["user"] == "billing"]) == (acls, [])
+        assert fleet.ask("configs describe --brokers min.insync.replicas")[0]["value"] == "2"
+        assert fleet.play("configure") == set()
 
     def test_a_changed_key_restarts_each_node_once(self, fleet):
         fleet.write(fleet.inventory + "      log.retention.bytes: 1000000\n      flowstone.metrics.password: hunter2\n      min.insync.replicas: 2\n")
@@ -231,7 +247,8 @@ class TestTheRepairsOfACluster:
         assert [old != new for old, new in zip(before, fleet.each("cksum /etc/flowstone/node.pem"), strict=True)] == [True, True, False]
 
     def test_a_user_is_added_beside_a_dead_host(self, fleet):
-        said = fleet.failure("""configure -e '{"flowstone_users": {"billing": ["--role consumer --topic orders --group billing"]}}'""")
+        fleet.write(fleet.inventory.replace("flowstone_users:\n", f"flowstone_users:\n{BILLING}"))
+        said = fleet.failure("configure")
         assert f"{name(3)} is unreachable, and keeps its old state" in said
         fleet.run("flowstone --command-config secrets/clients/billing.properties consume orders --from beginning --exit | grep -x hello")
 
@@ -293,7 +310,7 @@ class TestAClusterThatWasMadeByHand:
 
     def test_it_keeps_its_files_and_gets_a_broker_and_a_user(self, fleet):
         fleet.run(f"/usr/share/flowstone/create-secrets secrets {name(1)}\n" + block("scp "))
-        steps = manual.of_host(1, block("host tune") + block("--scram-users"))
+        steps = manual.of_host(1, block("process.roles") + block("--scram-users"))
         fleet.run(over_ssh(1, re.sub(",n[23].example.com:9093", "", steps)) + "\n" + block("users set admin"))
         before = fleet.each("cat /etc/flowstone/server.properties", [1])[0]
 

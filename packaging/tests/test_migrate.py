@@ -57,6 +57,9 @@ log.retention.hours=24
 log.cleaner.dedupe.buffer.size=2097152
 num.io.threads=4
 """
+# These lines follow PROPERTIES, and replace some of its keys.
+AS_BROKER = "node.id=1NUMBER\nprocess.roles=broker\nlisteners=CLIENTS://:9092\n"
+AS_CONTROLLER = "process.roles=controller\nlisteners=QUORUM://:9093\nadvertised.listeners=QUORUM://nNUMBER.example.com:9093\nlog.dirs=/data/controller\n"
 WITHOUT_SECURITY = """controller.listener.names=C
 listener.security.protocol.map=C:PLAINTEXT,PLAINTEXT:PLAINTEXT
 controller.quorum.bootstrap.servers=n1.example.com:19093,n2.example.com:19093,n3.example.com:19093
@@ -88,7 +91,17 @@ def install_kafka(fleet, number, keys, options):
     fleet.run(over_ssh(number, "sudo bash -e") + f" <<<{shlex.quote(script)}")
 
 
-def start_kafka(fleet):
+def install_controller(fleet, number, keys, options):
+    """The same for a second service beside that of install_kafka."""
+    unit = UNIT.replace("server.properties", "controller.properties")
+    script = f"""install -d -o kafka -m 700 /data/controller; cd /etc/kafka
+        echo {shlex.quote(keys)} >controller.properties; chown kafka: *; echo {shlex.quote(unit)} >/etc/systemd/system/kafka-controller.service
+        STORE_PASSWORD=hunter2 setpriv --reuid kafka --regid kafka --clear-groups \
+          {JAVA} kafka.tools.StorageTool format -t MkU3OEVBNTcwNTJENDM2Qg -c controller.properties {options}"""
+    fleet.run(over_ssh(number, "sudo bash -e") + f" <<<{shlex.quote(script)}")
+
+
+def start_kafka(fleet, *, has_two_services=False):
     """create-secrets only stands in for the company's CA. The inventory does not name its directory."""
     fleet.run(f"/usr/share/flowstone/create-secrets --user shop --bootstrap {name(1)}:9092,{name(2)}:9092 secrets {' '.join(map(name, range(1, 5)))}")
     fleet.run(f"{KEYTOOL} -importcert -file secrets/ca.pem -keystore truststore.jks")
@@ -99,8 +112,10 @@ def start_kafka(fleet):
     users = f"-S 'SCRAM-SHA-512=[name=broker,password=hunter2]' -S 'SCRAM-SHA-512=[name=admin,password={admin}]'"
     for number in (1, 2, 3):
         fleet.run(f"scp n{number}.jks {name(number)}:keystore.jks; scp truststore.jks {name(number)}:")
-        install_kafka(fleet, number, PROPERTIES.replace("NUMBER", str(number)), users)
-    fleet.each("systemctl enable --now kafka")
+        install_kafka(fleet, number, (PROPERTIES + (AS_BROKER if has_two_services else "")).replace("NUMBER", str(number)), users)
+        if has_two_services:
+            install_controller(fleet, number, (PROPERTIES + AS_CONTROLLER).replace("NUMBER", str(number)), users)
+    fleet.each(f"systemctl enable --now kafka {'kafka-controller' if has_two_services else ''}")
     until(lambda: "healthy" in fleet.run(f"{ADMIN} cluster health --wait 1m >/dev/null 2>&1 && {ADMIN} topics list && echo healthy || true"))
     fleet.run(f"""until [ $({ADMIN} cluster brokers --json | grep -o '"fenced": *false' | wc -l) = 3 ]; do sleep 1; done
         {ADMIN} users set shop <secrets/clients/shop.password
@@ -118,11 +133,11 @@ def kill_in_the_switch(fleet, playbook, number, unit, hook):
     fleet.kill_when(playbook, number, "until [ -e /run/held ]; do sleep 0.2; done")
 
 
-def new_fleet(folder):
-    """Four hosts, and the inventory of docs/migration.md."""
-    with Hosts(folder, 4, [f"--bind-ro={LIBS}:/opt/kafka/libs"]) as hosts:
+def new_fleet(folder, count=4, libs=LIBS, example=0):
+    """The hosts, and an inventory of docs/migration.md."""
+    with Hosts(folder, count, [f"--bind-ro={libs}:/opt/kafka/libs"]) as hosts:
         fleet = Fleet(hosts)
-        fleet.write(re.search("```yaml\n(.*?)```", (REPO / "docs/migration.md").read_text(), re.S)[1])
+        fleet.write(re.findall("```yaml\n(.*?)```", (REPO / "docs/migration.md").read_text(), re.S)[example])
         yield fleet
 
 
@@ -145,6 +160,7 @@ class TestASecuredCluster:
         said = fleet.refusal(f"""migrate --check -e '{{"flowstone_config": {keys}}}'""")
         for finding in ("wrong, keys: /etc/kafka/server.properties", "warning, plugins: metric.reporters=a.Reporter", "ok, old clients", "ok, dynamic configs"):
             assert said.count(finding) >= 3, finding
+        assert said.count("warning, monitoring: JMX ends") >= 3
         assert "ok, version: the node supports metadata.version 4.3-IV0" in said
         assert re.search(r"flush time: /data/kafka: [\d.]+ ms", said)
         assert fleet.each(state) == before
@@ -298,3 +314,38 @@ class TestDedicatedControllers:
             fleet.play(playbook)
             assert fleet.each(RUNS, (1, 2, 3, 4)) == 4 * [state]
             fleet.run(f"{command} cluster health --wait 2m; {command} consume orders --from beginning --exit | grep -x hello")
+
+
+class TestTwoServicesOfKafka39:
+    """Three hosts, each with a broker and a controller of Kafka 3.9. Each test continues with the cluster of the one before."""
+
+    STATES = "systemctl is-active kafka kafka-controller flowstone flowstone@controller | xargs"
+    METRICS = "python3 -c 'import socket; [socket.create_connection((\"n1.example.com\", port)) for port in (9644, 9645)]'"
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def fleet(cls, tmp_path_factory):
+        yield from new_fleet(tmp_path_factory.mktemp("hosts"), 3, LIBS.with_name("libs-3.9"), example=1)
+
+    def test_both_services_are_migrated_with_kafkas_defaults_and_open_metrics(self, fleet):
+        start_kafka(fleet, has_two_services=True)
+        fleet.write(fleet.inventory + "    flowstone_config: {flowstone.undelete.ms: 3600000}\n")
+        with fleet.load("migrate", CLIENT):
+            fleet.play("migrate -e flowstone_metrics_password=hunter2")
+        assert fleet.each(self.STATES) == 3 * ["inactive inactive active active\n"]
+        assert fleet.ask("configs describe --topic orders message.timestamp.after.max.ms")[0]["value"] == str(2**63 - 1)
+        fleet.each(self.METRICS, [2])
+        assert "hunter2" not in fleet.said.replace("flowstone_metrics_password=hunter2", "")
+
+    def test_the_way_back_asks_first_and_leaves_no_config_of_flowstone(self, fleet):
+        fleet.ask("configs set --topic copies flowstone.durability=written")
+        fleet.ask("topics create gone")
+        fleet.ask("topics delete gone --yes")
+        assert "Deleted topics: gone" in fleet.refusal("migrate_back")
+        with fleet.load("migrate_back", CLIENT):
+            assert "Remove the configs" in fleet.play("migrate_back -e flowstone_confirm=true")
+        assert fleet.each(self.STATES) == 3 * ["active active inactive inactive\n"]
+        fleet.ask("configs set --topic copies retention.ms=7200000")
+
+    def test_the_application_never_waited_long(self, fleet):
+        assert max(fleet.gaps.values()) <= GAP_SECONDS_MAX, fleet.gaps

@@ -13,7 +13,7 @@ from ssh_hosts import ANSIBLE
 
 sys.path.insert(0, str(ROLE / "module_utils"))
 
-from flowstone import RefusalError, files, guard, inventory, migration, properties, survey
+from flowstone import RefusalError, files, grants, guard, inventory, migration, properties, survey
 from flowstone.cluster import Cluster, Member
 
 KNOWN = re.findall(r"^(flowstone_\w+):", (ROLE / "defaults/main.yml").read_text(), re.M)
@@ -24,6 +24,7 @@ EMPTY_HOST = {
     "is_installed": True,
     "has_openssl": True,
     "kafka": {"runs": False, "is_prepared": False},
+    "granted": grants.empty(),
     "login": "",
     "metrics_password": "",
     "issued": {"ca.pem": 0, "node.pem": 0},
@@ -210,8 +211,88 @@ def test_an_empty_text_removes_a_key_only_on_request(tmp_path, key, value, is_as
 
 
 def migrated(number, runs_kafka=False, **variables):
-    kafka = {"runs": runs_kafka, "is_prepared": True, "is_done": not runs_kafka, "way_back": {"problems": [], "overrides": []}}
-    return member(number, adopted(number, OWN_FILE + "log.retention.hours=8760\n", kafka=kafka, is_enabled=True), **variables)
+    kafka = {"runs": runs_kafka, "is_prepared": True, "is_done": not runs_kafka, "way_back": {"problems": [], "overrides": [], "losses": []}}
+    found = adopted(number, OWN_FILE + "log.retention.hours=8760\n", kafka=kafka, is_enabled=True, is_running=not runs_kafka, machine=[f"n{number}"])
+    return member(number, found, **variables)
+
+
+@pytest.mark.parametrize(("instance", "is_refused"), [("", True), ("controller", False)])
+def test_the_second_service_of_a_machine_needs_a_name(instance, is_refused):
+    members = [migrated(1), migrated(2, instance=instance)]
+    members[1].found.machine = members[0].found.machine
+    refusals = migration.refusals(Cluster("migrate_back", members, ANSWER), members[0])
+    assert ["n1 and n2 are one machine" in it for it in refusals] == [True] * is_refused
+
+
+def test_only_a_migration_knows_a_second_service():
+    members = [member(1, adopted(1)), member(2, adopted(2), instance="controller")]
+    assert "Only migrate and migrate_back" in "".join(guard.refusals(Cluster("configure", members, ANSWER), members[0]))
+    with pytest.raises(RefusalError, match="flowstone_instance"):
+        member(1, instance="secrets")
+
+
+@pytest.mark.parametrize(
+    ("variables", "keys"),
+    [
+        ({}, []),
+        ({"instance": "controller"}, ["127.0.0.1:9645"]),
+        ({"metrics_password": "p"}, ["0.0.0.0:9644", "p"]),
+        ({"metrics_password": "p", "instance": "controller"}, ["0.0.0.0:9645", "p"]),
+        ({"metrics_password": "p", "config": {"flowstone.metrics.listener": "10.0.0.1:1"}}, ["10.0.0.1:1", "p"]),
+    ],
+)
+def test_one_variable_opens_the_metrics_with_a_password(variables, keys):
+    assert list(member(1, **variables).wanted.config.values()) == keys
+
+
+@pytest.mark.parametrize(("runs_kafka", "only", "cleaner"), [([], [], "n1"), ([], ["n1"], None), ([2], ["n1"], "n1"), ([1, 2], [], "n1")])
+def test_flowstones_configs_are_removed_only_after_the_last_node(runs_kafka, only, cleaner):
+    members = [migrated(number, number in runs_kafka, only=only) for number in (1, 2)]
+    cluster = Cluster("migrate_back", members, ANSWER)
+    assert [it.name for it in members if migration.plan(cluster, it)["cleans_up"]] == [cleaner] * bool(cleaner)
+
+
+READ = {"principal": "User:shop", "permission": "Allow", "operation": "Read", "resource": "Topic", "name": "orders", "pattern": "Literal", "host": "*"}
+BY_HAND = READ | {"name": "salaries"}
+
+
+@pytest.mark.parametrize(
+    ("users", "answer", "logins", "acls"),
+    [
+        ({"shop": ["--topic orders --operation Read"]}, {"listed_acls": [READ]}, [], []),
+        ({"shop": []}, {"listed_acls": []}, [], [READ]),
+        ({}, {"listed_acls": []}, ["shop"], [READ]),
+        ({}, {"listed_acls": [], "users": [], "acls": [BY_HAND]}, [], []),
+        ({"shop": ["--typo"]}, {"listed_acls": None}, [], []),
+    ],
+)
+def test_only_what_the_inventory_has_granted_is_taken_back_after_a_question(users, answer, logins, acls):
+    newer = {"serial": 2, "logins": ["shop"], "acls": [READ]}
+    older = {"serial": 1, "logins": ["anna"], "acls": [BY_HAND]}
+    members = [member(number, adopted(number, granted=it), users=users) for number, it in enumerate([older, newer], 1)]
+    cluster = Cluster("configure", members, ANSWER | {"users": ["shop", "anna"], "acls": [READ, BY_HAND]} | answer)
+    plan = guard.plan(cluster, members[0])
+    assert plan["grants"]["revoked"] == {"logins": logins, "acls": acls}
+    asked = " ".join(plan["questions"])
+    assert ["no longer has shop" in asked, "Allow Read on Topic orders for User:shop" in asked] == [bool(logins), bool(acls)]
+
+
+def test_a_silent_cluster_loses_no_access():
+    node = member(1, adopted(1, granted={"serial": 1, "logins": ["shop"], "acls": [READ]}))
+    assert guard.plan(Cluster("configure", [node], {}), node)["grants"]["revoked"] == {"logins": [], "acls": []}
+
+
+@pytest.mark.parametrize(("now", "config", "is_asked"), [(3, {}, True), (2, {}, False), (1, {}, False), (3, {"min.insync.replicas": 3}, False)])
+def test_min_insync_replicas_is_lowered_only_on_request(tmp_path, now, config, is_asked):
+    cluster = installed(tmp_path, 3, {}, {"config": config}, ANSWER | {"min_insync_replicas": now})
+    plan = guard.plan(cluster, cluster.members[0])
+    assert ["min.insync.replicas=3, which would be lowered to 2" in it for it in plan["questions"]] == [True] * is_asked
+    assert plan["lowers_minimum"] == is_asked
+
+
+def test_a_directory_that_began_with_zookeeper_has_its_node(tmp_path):
+    (tmp_path / "meta.properties").write_text("version=0\nbroker.id=7\n")
+    assert survey.identity(str(tmp_path))["node"] == "7"
 
 
 def test_an_empty_text_removes_a_key_of_kafka_only_on_request():

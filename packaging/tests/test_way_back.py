@@ -18,12 +18,16 @@ from flowstone import RefusalError, host, kafka, migration, properties, survey
 def node(tmp_path, monkeypatch):
     """A migrated node. The services in `failing` do not start."""
     node = SimpleNamespace(file=tmp_path / "kafka.properties", running={host.SERVICE}, failing=set(), command="kafka-server-start.sh")
-    node.state = "enabled"
+    node.state, node.findings, node.is_exported = "enabled", [], True
     for name in ("CONFIG", "RECORD", "REPLACED", "UNITS"):
         monkeypatch.setattr(kafka, name, tmp_path / name)
     (tmp_path / "meta.properties").touch()
 
-    def run(program, *words):
+    def run(program, *words, **_):
+        if "check-back" in words:
+            return subprocess.CompletedProcess(words, 0, json.dumps(node.findings), "")
+        if "export" in words:
+            return subprocess.CompletedProcess(words, 0 if node.is_exported else 1, "", "")
         if program == "flowstoned":
             return subprocess.run([BUILD / "release" / program, *words], capture_output=True, text=True, check=True)
         if words[0] == "start" and words[-1] not in node.failing:
@@ -61,9 +65,9 @@ def keys_of(file):
 
 def objections():
     """The refusals and the questions of migrate_back."""
-    found = SimpleNamespace(kafka=survey.kafka_state("", "", True)[0], is_enabled=True)
-    member = SimpleNamespace(name="n1", wanted=SimpleNamespace(only=[]), found=found, formatted={}, is_running=True, now=SimpleNamespace(keys={}))
-    cluster = SimpleNamespace(playbook="migrate_back", unreachable=[], members=[member], with_data=[], fenced=[])
+    found = SimpleNamespace(kafka=survey.kafka_state("", "", True)[0], is_enabled=True, machine=[])
+    member = SimpleNamespace(name="n1", wanted=SimpleNamespace(only=[], instance=""), found=found, formatted={}, is_running=True, now=SimpleNamespace(keys={}))
+    cluster = SimpleNamespace(playbook="migrate_back", unreachable=[], members=[member], reached=[member], with_data=[], fenced=[])
     return " ".join(migration.refusals(cluster, member)), " ".join(migration.questions(cluster, member))
 
 
@@ -90,6 +94,31 @@ def test_an_override_of_kafka_must_have_flowstones_value(node, then, now, keys, 
     node.migrate("", keys, command=f"start {then}".split(), overrides={"log.retention.ms": "1"})
     node.command = f"start {then if now is None else now}"
     assert ["log.retention.ms" in it for it in objections()] == [is_refused, is_asked]
+
+
+@pytest.mark.parametrize(
+    ("check", "state", "is_exported", "question"),
+    [
+        ("way back", "ok", True, ""),
+        ("revocation", "warning", True, "Revocation: found. Advice."),
+        ("features", "wrong", True, "Features: found. Advice."),
+        ("tiered topics", "warning", False, "Tiered topics: found. Advice."),
+        ("tiered topics", "warning", True, ""),
+    ],
+)
+def test_what_would_stop_working_is_a_question_and_no_refusal(node, check, state, is_exported, question):
+    node.migrate("", "", command=[node.command])
+    node.findings, node.is_exported = [{"check": check, "state": state, "found": "found", "advice": "Advice."}], is_exported
+    assert objections() == ("", question)
+
+
+def test_a_second_service_does_not_take_the_files_of_the_first(node, monkeypatch):
+    node.migrate("", "node.id=11\n")
+    monkeypatch.setattr(survey, "CONFIG", kafka.CONFIG)
+    monkeypatch.setattr(kafka, "runs", lambda _: True)
+    for running, is_refused in [(11, False), (1, True)]:
+        monkeypatch.setattr(kafka, "Kafka", lambda *_, running=running: SimpleNamespace(text=f"node.id={running}"))
+        assert ("flowstone_instance" in survey.kafka_state("controller.service", "/file", False)[0]["problem"]) == is_refused
 
 
 @pytest.mark.parametrize(("before", "after"), [("disabled", "enabled"), ("generated", "generated")])

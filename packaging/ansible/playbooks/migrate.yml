@@ -5,6 +5,8 @@
   gather_facts: false
   strategy: linear
   any_errors_fatal: true
+  environment:
+    FLOWSTONE_INSTANCE: "{{ flowstone_instance | default('', true) }}"
   vars:
     ansible_pipelining: true
     flowstone_playbook: migrate
@@ -21,6 +23,8 @@
   gather_facts: false
   strategy: linear
   any_errors_fatal: true
+  environment:
+    FLOWSTONE_INSTANCE: "{{ flowstone_instance | default('', true) }}"
   vars:
     ansible_pipelining: true
     flowstone_playbook: migrate
@@ -36,6 +40,8 @@
   gather_facts: false
   strategy: linear
   any_errors_fatal: true
+  environment:
+    FLOWSTONE_INSTANCE: "{{ flowstone_instance | default('', true) }}"
   vars:
     ansible_pipelining: true
     flowstone_playbook: migrate

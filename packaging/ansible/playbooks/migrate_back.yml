@@ -5,6 +5,8 @@
   gather_facts: false
   strategy: linear
   any_errors_fatal: true
+  environment:
+    FLOWSTONE_INSTANCE: "{{ flowstone_instance | default('', true) }}"
   vars:
     ansible_pipelining: true
     flowstone_playbook: migrate_back
@@ -21,6 +23,8 @@
   gather_facts: false
   strategy: linear
   any_errors_fatal: true
+  environment:
+    FLOWSTONE_INSTANCE: "{{ flowstone_instance | default('', true) }}"
   vars:
     ansible_pipelining: true
     flowstone_playbook: migrate_back
@@ -30,16 +34,23 @@
         name: flowstone
         tasks_from: switch.yml
 
-- name: Name the hosts that were skipped
+- name: Clean up, and name the hosts that were skipped
   hosts: flowstone
   become: true
   gather_facts: false
   strategy: linear
   any_errors_fatal: true
+  environment:
+    FLOWSTONE_INSTANCE: "{{ flowstone_instance | default('', true) }}"
   vars:
     ansible_pipelining: true
     flowstone_playbook: migrate_back
   tasks:
+    - name: Run clean_up.yml
+      ansible.builtin.import_role:
+        name: flowstone
+        tasks_from: clean_up.yml
+
     - name: Run end.yml
       ansible.builtin.import_role:
         name: flowstone

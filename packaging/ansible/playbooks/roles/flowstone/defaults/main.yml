@@ -31,13 +31,13 @@ flowstone_tune: true
 flowstone_schema_registry: false
 
 # Keys for server.properties. They override the secured configuration, and null removes a key. super.users adds to the nodes and admin.
-# Each run also sets the cluster-wide min.insync.replicas to the value in that file.
+# Each run also sets the cluster-wide min.insync.replicas to the value in that file. It asks before it lowers the value.
 flowstone_config: {}
 # Keys for one host. They add to flowstone_config.
 flowstone_host_config: {}
 # Files that keys name, such as {/etc/kafka/keystore.jks: files/n4.jks}. A change restarts the node.
 flowstone_files: {}
-# SCRAM users, each with a list of options for `flowstone acls add`. The playbooks delete no user and no ACL.
+# SCRAM users, each with a list of options for `flowstone acls add`. After a question, the playbooks take back what this no longer lists.
 flowstone_users: {}
 # The user in secrets/users.properties as which the nodes log in.
 flowstone_node_user: nodes
@@ -45,6 +45,10 @@ flowstone_node_user: nodes
 # For migrate: the systemd unit of Apache Kafka, such as kafka.service, and the path of its server.properties.
 flowstone_kafka_unit:
 flowstone_kafka_config:
+# For migrate, if a machine has a second service of Kafka: a name for that one, such as controller. Flowstone runs there as flowstone@NAME.
+flowstone_instance:
+# For a migrated cluster: opens the metrics to other hosts, on port 9644, for the user prometheus with this password. A flowstone_instance has port 9645.
+flowstone_metrics_password:
 
 # The longest wait for can-stop, and for a node to be in sync.
 flowstone_wait: 30m

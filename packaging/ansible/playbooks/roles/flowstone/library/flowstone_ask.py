@@ -1,4 +1,4 @@
-"""Asks the cluster of this host's broker for its nodes and users, and tries the users' passwords. It changes nothing.
+"""Asks the cluster of this host's broker for its nodes, users and ACLs, and tries the users' passwords. It changes nothing.
 
 A cluster that does not answer must not prevent its own repair, so the result is then empty.
 """
@@ -8,9 +8,15 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from ansible.module_utils.flowstone import host, module, properties  # type: ignore[import-not-found]
+from ansible.module_utils.flowstone import grants, host, module, properties  # type: ignore[import-not-found]
 from ansible.module_utils.flowstone.node_config import CONFIG, NodeConfig  # type: ignore[import-not-found]
 
+OPTIONS = {
+    "passwords": module.SEALED,
+    # flowstone_users, and whether a host has recorded ACLs that it may no longer list.
+    "users": {"type": "dict", "default": {}},
+    "has_grants": {"type": "bool", "default": False},
+}
 CLIENT_KEYS = re.compile(r"config\.providers.*|ssl\.(keystore|truststore|key)\..*")
 
 
@@ -23,7 +29,7 @@ def ask(asked: dict[str, Any]) -> dict[str, Any]:
     credentials = host.ask("users", "list") or []
     config = NodeConfig(properties.parse(host.read(CONFIG)))
     logins = {user: logs_in(config, user, password, credentials) for user, password in asked["passwords"].items()}
-    answer = {
+    answer: dict[str, Any] = {
         "leader": str(quorum["leader"]),
         "voters": {str(it["node"]): it["address"] or "" for it in quorum["replicas"] if it["role"] != "observer"},
         "brokers": {str(it["broker"]): f"{it['host']}:{it['port']}" for it in brokers},
@@ -32,7 +38,11 @@ def ask(asked: dict[str, Any]) -> dict[str, Any]:
         "tried": [user for user, works in logins.items() if works is not None],
         "refused": [user for user, works in logins.items() if works is False],
     }
-    return {"answer": answer}
+    if asked["has_grants"]:
+        acls = host.ask("acls", "list")
+        answer |= {"acls": acls, "listed_acls": None if acls is None else grants.listed_acls(asked["users"])}
+    minimum = host.ask("configs", "describe", "--brokers", "min.insync.replicas") or []
+    return {"answer": answer | {"min_insync_replicas": next((int(it["value"]) for it in minimum), 0)}}
 
 
 def logs_in(config: NodeConfig, user: str, password: str, credentials: list[dict[str, Any]]) -> bool | None:
@@ -57,4 +67,4 @@ def logs_in(config: NodeConfig, user: str, password: str, credentials: list[dict
 
 
 if __name__ == "__main__":
-    module.main({"passwords": module.SEALED}, ask)
+    module.main(OPTIONS, ask)

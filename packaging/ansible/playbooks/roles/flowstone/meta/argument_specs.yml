@@ -30,6 +30,8 @@ argument_specs:
       flowstone_node_user: {type: str}
       flowstone_kafka_unit: {type: str}
       flowstone_kafka_config: {type: str}
+      flowstone_instance: {type: str}
+      flowstone_metrics_password: {type: str}
       flowstone_wait: {type: str}
       flowstone_renew_days: {type: int}
       flowstone_confirm: {type: bool}

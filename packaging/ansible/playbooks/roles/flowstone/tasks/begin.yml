@@ -39,6 +39,8 @@
         | selectattr('1.is_serving_broker', 'defined') | selectattr('1.is_serving_broker') | map('first') | list }}
   flowstone_ask:
     passwords: "{{ flowstone_node.sealed_passwords }}"
+    users: "{{ flowstone_node.users }}"
+    has_grants: "{{ ansible_play_hosts | map('extract', hostvars, 'flowstone_found') | map(attribute='granted.serial', default=0) | max > 0 }}"
   register: flowstone_asked
 
 - name: Refuse what would lose data or found a second cluster
@@ -50,7 +52,7 @@
   when: flowstone_questions | length > 0 and not flowstone_node.confirm and not ansible_check_mode
   run_once: true
   vars:
-    flowstone_questions: "{{ ansible_play_hosts | map('extract', hostvars, ['flowstone_plan', 'questions']) | flatten }}"
+    flowstone_questions: "{{ ansible_play_hosts | map('extract', hostvars, ['flowstone_plan', 'questions']) | flatten | unique }}"
   block:
     - name: Ask the operator
       ansible.builtin.pause:

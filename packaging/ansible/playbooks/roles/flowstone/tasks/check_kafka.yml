@@ -4,7 +4,7 @@
   check_mode: false
   diff: false
   vars:
-    flowstone_unpacked: /var/cache/flowstone-check
+    flowstone_unpacked: /var/cache/flowstone-check{{ flowstone_node.instance }}
   block:
     - name: Empty the directory for the check
       ansible.builtin.file:

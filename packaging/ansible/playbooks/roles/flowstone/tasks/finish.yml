@@ -17,8 +17,11 @@
         words: configs describe --brokers min.insync.replicas --json
       register: flowstone_described
 
+    # A cluster that did not answer at the beginning keeps a higher value, because nobody was asked.
     - name: Set the cluster's min.insync.replicas
-      when: flowstone_plan.min_insync_replicas not in flowstone_described.json | map(attribute='value') | map('string')
+      when: flowstone_plan.lowers_minimum or flowstone_minimum_now | int < flowstone_plan.min_insync_replicas | int
+      vars:
+        flowstone_minimum_now: "{{ flowstone_described.json | map(attribute='value') | first | default(0) }}"
       flowstone_command:
         words: configs set --brokers min.insync.replicas={{ flowstone_plan.min_insync_replicas | int }} {{ '--validate-only' if ansible_check_mode else '' }}
       changed_when: true

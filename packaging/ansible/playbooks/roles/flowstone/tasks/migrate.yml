@@ -32,20 +32,21 @@
   changed_when: false
 
 # The packaged configuration names no formatted directory, so a boot starts no node yet.
-- name: Install the package
-  when: flowstone_playbook == 'migrate' and flowstone_plan.is_due and not flowstone_found.is_running and not ansible_check_mode
-  ansible.builtin.include_tasks: package.yml
+# The second node of a machine takes its turn after the first, because they share the package.
+- name: Install the package, and tune the host
+  when:
+    - flowstone_playbook == 'migrate' and flowstone_plan.is_due and not ansible_check_mode
+    - flowstone_is_second == (flowstone_node.instance != '')
+  ansible.builtin.include_tasks: equip.yml
+  loop: [false, true]
+  loop_control:
+    loop_var: flowstone_is_second
 
-- name: Prepare the nodes that run Kafka
+- name: Copy Kafka's keys, and let only one of the two services start
   when: flowstone_playbook == 'migrate' and flowstone_plan.is_due and flowstone_found.kafka.runs and not ansible_check_mode
-  block:
-    - name: Tune the host
-      when: flowstone_node.tune
-      ansible.builtin.include_tasks: tune.yml
-
-    - name: Copy Kafka's keys, and let only one of the two services start
-      flowstone_kafka:
-        step: prepare
-        unit: "{{ flowstone_node.kafka_unit }}"
-        file: "{{ flowstone_node.kafka_config }}"
-        changes: "{{ flowstone_node.sealed_config }}"
+  flowstone_kafka:
+    step: prepare
+    unit: "{{ flowstone_node.kafka_unit }}"
+    file: "{{ flowstone_node.kafka_config }}"
+    changes: "{{ flowstone_node.sealed_config }}"
+    defaults: "{{ flowstone_checked_kafka.defaults }}"

@@ -35,3 +35,21 @@
         label: "{{ item.0.key }}: {{ item.1 }}"
       register: flowstone_acls
       changed_when: flowstone_acls.json.changes | default([]) | length > 0
+
+- name: Keep track of what the inventory grants
+  when: not ansible_check_mode and (flowstone_node.users | length > 0 or flowstone_plan.grants.record.serial > 0)
+  block:
+    - name: Take back what the inventory no longer has
+      run_once: true
+      delegate_to: "{{ flowstone_plan.broker }}"
+      flowstone_grants:
+        plan: "{{ flowstone_plan.grants }}"
+        users: "{{ flowstone_node.users }}"
+      register: flowstone_revoked
+
+    - name: Record the users and the ACLs
+      when: flowstone_revoked.record != flowstone_found.granted
+      ansible.builtin.copy:
+        content: "{{ flowstone_revoked.record | to_json }}"
+        dest: /etc/flowstone/granted.json
+        mode: "0600"

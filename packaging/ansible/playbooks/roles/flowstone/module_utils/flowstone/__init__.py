@@ -2,7 +2,7 @@
 
 On the administrator's computer, `inventory` reads the variables, `secrets_dir` the secrets, and `cluster` joins both with what the hosts
 have told. `guard` and `migration` then decide whether a playbook may go on, and `files` renders a node's files. None of them changes anything.
-On a host, `host` runs commands, and `kafka` switches a node between Apache Kafka and Flowstone. Both sides use `properties` and `node_config`.
+On a host, `host` runs commands, and `kafka` switches a node between Apache Kafka and Flowstone. Both sides use `properties`, `node_config` and `grants`.
 """
 
 

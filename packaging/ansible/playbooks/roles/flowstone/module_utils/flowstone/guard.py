@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any
 
-from . import files, properties
+from . import files, grants, properties
 from .certificates import expires_within
 from .cluster import Cluster, Member
 from .node_config import NodeConfig
@@ -46,6 +46,9 @@ def of_inventory(cluster: Cluster, member: Member) -> Iterator[str]:
     on_kafka = [it.name for it in cluster.reached if it.found.kafka["runs"] or (it.found.kafka["is_prepared"] and not it.found.kafka["is_replaced"])]
     if on_kafka:
         yield f"Apache Kafka is not replaced on {', '.join(on_kafka)}. Run migrate first."
+        return
+    if any(it.wanted.instance for it in cluster.members):
+        yield "Only migrate and migrate_back know flowstone_instance. Change a host with two services by hand, as migration.md in the manual describes."
         return
     if not cluster.is_adopted and not member.wanted.secrets_dir:
         yield "The inventory needs flowstone_secrets_dir. For hosts that run Apache Kafka, use the playbook migrate."
@@ -313,12 +316,54 @@ def questions(cluster: Cluster, member: Member) -> Iterator[str]:
             if 0 < cluster.secrets.issued_at(source) < member.found.issued[name] and not is_renewed(cluster, member, source):
                 yield f"{member.name} would get an older {name} than it has. {cluster.secrets.directory} may be an old copy."
     if cluster.playbook in APPLYING and member is cluster.broker:
+        yield from about_protections(cluster, member)
         for user in changed_passwords(cluster, member):
             may_exist = user in cluster.answer.get("users", []) if cluster.has_answered else cluster.is_adopted
             # Only create-secrets records a password, and thereby shows that the operator has changed the file since.
             if may_exist and cluster.secrets.password_of_clients(user) in (None, cluster.secrets.password(user)):
                 has = "has" if user in cluster.answer.get("refused", []) else "may have"
                 yield f"The cluster {has} another password for {user} than {cluster.secrets.directory}, which may be an old copy. It would be replaced."
+
+
+def about_protections(cluster: Cluster, member: Member) -> Iterator[str]:
+    """Access that the inventory has granted and no longer has, and a minimum that somebody has raised by a command."""
+    revoked = planned_grants(cluster, member)["revoked"]
+    if revoked["logins"]:
+        yield f"flowstone_users no longer has {', '.join(revoked['logins'])}. Their logins would be deleted."
+    if revoked["acls"]:
+        yield f"flowstone_users no longer has these ACLs, which would be removed: {', '.join(map(grants.text_of, revoked['acls']))}."
+    if lowers_minimum(cluster, member):
+        yield (
+            f"The cluster has min.insync.replicas={cluster.answer['min_insync_replicas']}, which would be lowered to {minimum_of(cluster, member)}. "
+            "To keep it, set it in flowstone_config."
+        )
+
+
+def minimum_of(cluster: Cluster, member: Member) -> str:
+    """The min.insync.replicas that the cluster is to have. Empty if it keeps its own."""
+    if cluster.is_adopted:
+        return member.wanted.config.get("min.insync.replicas") or ""
+    return files.next_config(cluster, member).keys.get("min.insync.replicas", "1")
+
+
+def lowers_minimum(cluster: Cluster, member: Member) -> bool:
+    """Whether the cluster has told a higher min.insync.replicas than it is to have."""
+    wanted = minimum_of(cluster, member)
+    return wanted.isdigit() and int(wanted) < cluster.answer.get("min_insync_replicas", 0)
+
+
+def users_of(cluster: Cluster, member: Member) -> list[str]:
+    """The users that the cluster is to have."""
+    return [*cluster.secrets.logins, "admin", *member.wanted.users] if cluster.uses_secrets else list(member.wanted.users)
+
+
+def planned_grants(cluster: Cluster, member: Member) -> dict[str, Any]:
+    """The record, what is to be taken back, and the logins that this run grants. A user without a password file is not the playbooks'."""
+    record = grants.newest(it.found.granted for it in cluster.reached)
+    # The question and the task must have the same users.
+    asker = cluster.broker or member
+    logins = [user for user in asker.wanted.users if cluster.uses_secrets or user in asker.wanted.passwords]
+    return {"record": record, "revoked": grants.stale(record, users_of(cluster, asker), cluster.answer), "logins": logins}
 
 
 def about_keys(cluster: Cluster, member: Member) -> Iterator[str]:
@@ -434,7 +479,6 @@ def plan(cluster: Cluster, member: Member) -> dict[str, Any]:
     brokers = [it for it in staying if "broker" in it.roles]
     removed = next((it for it in cluster.members if it not in staying), None)
     mechanisms = [mechanism for it in cluster.brokers for enabled in it.now.scram_mechanisms().values() for mechanism in enabled]
-    minimum = member.wanted.config.get("min.insync.replicas") if cluster.is_adopted else config.keys.get("min.insync.replicas", "1")
     _, own_port = min(config.advertised.values(), key=lambda it: it[0] != member.host, default=("", ""))
     return common | {
         "questions": list(questions(cluster, member)),
@@ -455,10 +499,12 @@ def plan(cluster: Cluster, member: Member) -> dict[str, Any]:
         "sandbox": config.sandbox([*member.wanted.files, *(path for _, path in (member.model or member).found.files)]),
         "ports": ports(cluster, member, config),
         "voter": f"{config.controller_names[0]}://{config.controller_address}" if joins_quorum(cluster, member) and config.controller_address else "",
-        "users": [*cluster.secrets.logins, "admin", *member.wanted.users] if cluster.uses_secrets else list(member.wanted.users),
+        "users": users_of(cluster, member),
+        "grants": planned_grants(cluster, member),
         "changed_passwords": changed_passwords(cluster, member),
         "mechanism": "SCRAM-SHA-256" if set(mechanisms) == {"SCRAM-SHA-256"} else "SCRAM-SHA-512",
-        "min_insync_replicas": minimum or "",
+        "min_insync_replicas": minimum_of(cluster, member),
+        "lowers_minimum": lowers_minimum(cluster, member),
         "removed_id": removed.id if removed else "",
         "secrets_arguments": secrets_arguments(cluster, member, staying),
     }

@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from . import RefusalError, properties
-from .node_config import CONFIG, ENVIRONMENT, ETC, HEADER
+from .node_config import CONFIG, ENVIRONMENT, ETC, HEADER, INSTANCE, OWN
 
-SERVICE = "flowstone.service"
+SERVICE = f"flowstone@{INSTANCE}.service" if INSTANCE else "flowstone.service"
 # The names of the keys with which the node was last in sync.
-STARTED_WITH = Path(ETC, ".started-with")
+STARTED_WITH = Path(ETC, f".started-with{OWN}")
 # A node that has not found the other controllers in this time will not find them.
 QUORUM_SECONDS_MAX = 120
 POLL_SECONDS = 0.5

@@ -66,8 +66,10 @@ def describe(values: Mapping[str, Any], directory: str) -> dict[str, Any]:
         node[name] = [item.strip() for item in node[name] or [] if item.strip()]
     for name in ("tpm", "tune", "schema_registry", "confirm"):
         node[name] = bool(node[name])
-    for name in ("node_id", "package", "rack", "remove", "kafka_unit", "kafka_config"):
+    for name in ("node_id", "package", "rack", "remove", "kafka_unit", "kafka_config", "instance"):
         node[name] = text_of(name, node[name]) or ""
+    if not re.fullmatch(r"(?!(server|secrets|users|mirror)$)[a-z0-9]*", node["instance"]):
+        raise RefusalError("flowstone_instance must be a word of small letters and digits, such as controller, that no file in /etc/flowstone has as its name.")
     node["roles"].sort()
     node["package_is_file"] = node["package"].endswith((".deb", ".rpm"))
     node["package_is_fips"] = "flowstone-fips" in os.path.basename(node["package"])
@@ -77,12 +79,20 @@ def describe(values: Mapping[str, Any], directory: str) -> dict[str, Any]:
     node["files"] = {target: path(source) for target, source in (node["files"] or {}).items()}
     node["users"] = {str(user): [acls] if isinstance(acls, str) else acls or [] for user, acls in (node["users"] or {}).items()}
     node["listeners"] = [it | {"name": it["name"].upper(), "host": it["host"] or node["host"]} for it in node["listeners"] or []]
-    keys = (node["config"] or {}) | (node.pop("host_config") or {})
+    keys = metrics_keys(node["instance"], node.pop("metrics_password")) | (node["config"] or {}) | (node.pop("host_config") or {})
     node["config"] = {key: text_of(key, value) for key, value in keys.items()}
     # An unset environment variable gives an empty text too, so that is no decision to remove a key.
     node["emptied"] = [key for key, value in keys.items() if value == "" and node["config"][key] is None]
     node["wait_seconds"] = seconds(node["wait"] or "")
     return node
+
+
+def metrics_keys(instance: str, password: str | None) -> dict[str, Any]:
+    """The second node of a machine needs another port."""
+    port = 9645 if instance else 9644
+    if password:
+        return {"flowstone.metrics.listener": f"0.0.0.0:{port}", "flowstone.metrics.password": password}
+    return {"flowstone.metrics.listener": f"127.0.0.1:{port}"} if instance else {}
 
 
 def text_of(key: str, value: object) -> str | None:

@@ -24,12 +24,12 @@ from typing import Any
 
 from . import RefusalError, host, properties
 from .host import SERVICE
-from .node_config import CONFIG, ENVIRONMENT, ETC, NodeConfig, named_files
+from .node_config import CONFIG, ENVIRONMENT, ETC, INSTANCE, OWN, NodeConfig, named_files
 
-# Kafka's unit, its file with a checksum, its command with the overrides, and the names of the keys with which Flowstone began.
-RECORD = Path(ETC, "kafka.json")
+# Kafka's unit and release, its file with a checksum, its command with the overrides, and the names of the keys with which Flowstone began.
+RECORD = Path(ETC, f"kafka{OWN}.json")
 # It exists while Flowstone has Kafka's place, and has the text DONE once the node was in sync.
-REPLACED = Path(ETC, "replaces-kafka")
+REPLACED = Path(ETC, f"replaces-kafka{OWN}")
 DONE = "Flowstone runs in place of Apache Kafka. The playbook migrate_back removes this file.\n"
 SWITCH_LOCK = Path("/run/flowstone-switch")
 UNITS = Path("/etc/systemd/system")
@@ -66,6 +66,9 @@ class Kafka:
         """Kafka's file with its JAAS file and the inventory's keys. super.users only adds, as in the other playbooks."""
         jaas = (self.system_property("java.security.auth.login.config") or "").lstrip("=").removeprefix("file:")
         keys = {"flowstone.jaas.file": jaas, **changes} if jaas else dict(changes)
+        # A controller leaves the machine's other CPUs to the broker beside it.
+        if INSTANCE and NodeConfig(properties.parse(self.text)).roles == ["controller"]:
+            keys.setdefault("flowstone.shards", "1")
         added = keys.pop("super.users", None)
         if added:
             users = f"{properties.parse(self.text).get('super.users', '')};{added}".split(";")
@@ -84,12 +87,28 @@ class Kafka:
         krb5 = self.system_property("java.security.krb5.conf")
         return variables | ({"KRB5_CONFIG": krb5} if krb5 else {})
 
+    def jvm_variables(self) -> dict[str, str]:
+        """The options of the JVM, in the variables in which `flowstone migration check` looks for them."""
+        options = [it for it in self.arguments if it.startswith("-D") and not it.startswith("-Djava.security.auth.login.config")]
+        return {"KAFKA_OPTS": " ".join(options)} | {name: self.environment.get(name, "") for name in ("JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS")}
+
+    def ids(self) -> tuple[str, list[str]]:
+        """The id of Kafka's user, and those of its groups, the primary one first."""
+        status = {line.partition(":")[0]: line.split()[1:] for line in (self.process / "status").read_text().splitlines()}
+        return status["Uid"][1], [status["Gid"][1], *status["Groups"]]
+
     def identity(self) -> str:
         """The lines of [Service] for Kafka's user and groups."""
-        status = {line.partition(":")[0]: line.split()[1:] for line in (self.process / "status").read_text().splitlines()}
-        user = pwd.getpwuid(int(status["Uid"][1])).pw_name
-        group = grp.getgrgid(int(status["Gid"][1])).gr_name
-        return f"User={user}\nGroup={group}\nSupplementaryGroups={' '.join(['flowstone', *status['Groups']])}\n"
+        user, (group, *others) = self.ids()
+        names = f"User={pwd.getpwuid(int(user)).pw_name}\nGroup={grp.getgrgid(int(group)).gr_name}\n"
+        return f"{names}SupplementaryGroups={' '.join(['flowstone', *others])}\n"
+
+    def identity_options(self) -> list[str]:
+        """The same for `flowstone migration check`. Before the package is installed, no file belongs to its group."""
+        user, groups = self.ids()
+        with suppress(KeyError):
+            groups.append(str(grp.getgrnam("flowstone").gr_gid))
+        return ["--service-user", user, "--service-groups", ",".join(groups)]
 
 
 def as_kafka_reads(file: str) -> str:
@@ -141,7 +160,7 @@ def runs(unit: str) -> bool:
     return bool(unit) and host.unit(unit)["ActiveState"] in ("active", "activating", "reloading")
 
 
-def prepare(kafka: Kafka, changes: Mapping[str, str | None]) -> bool:
+def prepare(kafka: Kafka, changes: Mapping[str, str | None], release: str | None) -> bool:
     """Writes all files for a switch, while Kafka runs. Returns whether one has changed."""
     text = kafka.text_for_flowstone(changes)
     keys = properties.parse(text)
@@ -150,7 +169,7 @@ def prepare(kafka: Kafka, changes: Mapping[str, str | None]) -> bool:
     sandbox = config.sandbox([path for _, path in named_files(keys)])
     own = f"{note}[Unit]\nConditionPathExists={REPLACED}\n\n[Service]\n{kafka.identity()}{sandbox}"
     variables = "".join(name + '="' + re.sub(r'([\\"$`])', r"\\\1", value) + '"\n' for name, value in sorted(kafka.variables(text).items()))
-    noted = {"unit": kafka.unit, "command": command_of(kafka.unit), "overrides": kafka.overrides}
+    noted = {"unit": kafka.unit, "release": release, "command": command_of(kafka.unit), "overrides": kafka.overrides}
     noted |= {"file": kafka.file, "sum": host.checksum(kafka.file), "keys": list(keys)}
     changed = [
         host.write(UNITS / f"{SERVICE}.d/kafka.conf", own.encode(), 0o644),
@@ -187,7 +206,7 @@ def to_flowstone(seconds: float) -> None:
 
 
 def way_back(noted: Mapping[str, Any]) -> dict[str, list[str]]:
-    """What prevents a start of Kafka with Flowstone's values, and the overrides that a script may still add. It has no value of a key."""
+    """What prevents a start of Kafka with Flowstone's values, the overrides that a script may still add, and what would stop working."""
     unit, file = noted["unit"], noted["file"]
     problems = []
     if host.unit(unit)["LoadState"] != "loaded":
@@ -206,7 +225,21 @@ def way_back(noted: Mapping[str, Any]) -> dict[str, list[str]]:
         problems.append(
             f"{unit} overrides {', '.join(differing)} with another value than Flowstone has. Remove that --override, and run `systemctl daemon-reload`."
         )
-    return {"problems": problems, "overrides": [key for key, value in of_script.items() if changes.get(key, value) != value]}
+    overrides = [key for key, value in of_script.items() if changes.get(key, value) != value]
+    return {"problems": problems, "overrides": overrides, "losses": losses(noted.get("release"))}
+
+
+def losses(release: str | None) -> list[str]:
+    """The findings of `flowstone migration check-back`. None of them is a refusal, because the way back is the emergency exit."""
+    done = host.flowstone(["migration", "check-back", "-c", str(CONFIG), *(["--kafka-version", release] if release else []), "--json"], is_local=True)
+    if not done.stdout:
+        return [f"`flowstone migration check-back` cannot tell what would stop working on Kafka: {host.complaint(done)}"]
+    findings = {it["check"]: it for it in json.loads(done.stdout) if it["state"] != "ok"}
+    if "tiered topics" in findings:
+        export = host.flowstone(["tiered", "export", "--check", "-c", str(CONFIG)])
+        if export.returncode == 0:
+            del findings["tiered topics"]
+    return [f"{it['check'][0].upper()}{it['check'][1:]}: {it['found']}. {it['advice']}" for it in findings.values()]
 
 
 def to_kafka(seconds: float) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 
 from .cluster import Cluster, Member
 from .guard import FIXED_KEYS, about_emptied_keys, of_package
+from .node_config import SECOND_SERVICE
 
 PLAYBOOKS = ("migrate", "migrate_back")
 
@@ -37,6 +38,9 @@ def refusals(cluster: Cluster, member: Member) -> Iterator[str]:
         yield f"flowstone_only names {', '.join(unknown)}, which the inventory lacks."
     if len({meta["cluster"] for it in cluster.with_data for meta in it.formatted.values()}) > 1:
         yield "The hosts have data of several clusters. Give each cluster its own inventory."
+    twins = [it.name for it in cluster.reached if (it.found.machine, it.wanted.instance) == (member.found.machine, wanted.instance)]
+    if len(twins) > 1:
+        yield f"{' and '.join(twins)} are one machine. {SECOND_SERVICE}"
     if cluster.playbook == "migrate_back":
         if is_added(member) and member.is_running and (not wanted.only or member.name in wanted.only):
             yield "The playbook migrate has not replaced a Kafka on this host. Run remove_node for the host first."
@@ -52,8 +56,8 @@ def refusals(cluster: Cluster, member: Member) -> Iterator[str]:
         yield kafka["problem"]
     elif not kafka["runs"] and not kafka["is_prepared"]:
         yield f"{wanted.kafka_unit} does not run. Start it, or correct flowstone_kafka_unit."
-    if kafka["runs"] and member.is_running:
-        yield "flowstone.service runs beside Kafka. Stop it first."
+    elif kafka["runs"] and member.is_running:
+        yield "Flowstone runs beside Kafka. Stop it first."
     fixed = [key for key in wanted.config if key in FIXED_KEYS]
     if fixed:
         yield f"flowstone_config cannot have {', '.join(fixed)}. The node keeps what Kafka has."
@@ -76,11 +80,9 @@ def questions(cluster: Cluster, member: Member) -> Iterator[str]:
     if cluster.playbook == "migrate":
         # super.users only adds.
         yield from about_emptied_keys(member, [key for key in keys if key != "super.users"])
-    if keys.get("remote.log.storage.system.enable", "").lower() == "true":
-        step = "`tiered verify --adopt`" if cluster.playbook == "migrate" else "`tiered export`. Without it, Kafka skips the records that Flowstone has tiered"
-        yield f"{member.name} has tiered storage. Follow migration.md in the manual first, up to {step}."
-    if cluster.playbook == "migrate_back" and keys.get("flowstone.registry.listener"):
-        yield f"{member.name} serves the schema registry, which Kafka does not have."
+        if keys.get("remote.log.storage.system.enable", "").lower() == "true":
+            yield f"{member.name} has tiered storage. Follow migration.md in the manual first, up to `tiered verify --adopt`."
+    yield from member.found.kafka["way_back"]["losses"]
     if overrides := member.found.kafka["way_back"]["overrides"]:
         yield (
             f"On {member.name}, a script or a variable gave Kafka --override for {', '.join(overrides)}, and Flowstone has another value. "
@@ -91,7 +93,22 @@ def questions(cluster: Cluster, member: Member) -> Iterator[str]:
 def plan(cluster: Cluster, member: Member) -> dict[str, Any]:
     """What the tasks need to know about this node."""
     due = is_due(cluster, member)
-    return {"is_due": due, "questions": list(questions(cluster, member)) if due else [], "unreachable_hosts": [], "stop_seconds": member.wanted.wait_seconds}
+    return {
+        "is_due": due,
+        "questions": list(questions(cluster, member)) if due else [],
+        "cleans_up": member is cleaner(cluster),
+        "unreachable_hosts": [],
+        "stop_seconds": member.wanted.wait_seconds,
+    }
+
+
+def cleaner(cluster: Cluster) -> Member | None:
+    """The broker that removes Flowstone's configs from the cluster. None unless this run leaves no node on Flowstone."""
+    staying = [it for it in cluster.reached if not is_due(cluster, it)]
+    if cluster.playbook != "migrate_back" or any(it.is_running for it in staying):
+        return None
+    on_kafka = [it for it in cluster.reached if it not in staying or it.found.kafka["runs"]]
+    return next((it for it in on_kafka if it.found.kafka["is_prepared"] and "broker" in it.now.roles), None)
 
 
 def order(cluster: Cluster, leader: str) -> list[str]:

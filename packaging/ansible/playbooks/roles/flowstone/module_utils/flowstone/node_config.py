@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Mapping
 
 from .properties import items
 
 ETC = "/etc/flowstone"
-CONFIG = f"{ETC}/server.properties"
+# flowstone_instance. The playbooks of a migration give it to each module in this variable.
+INSTANCE = os.environ.get("FLOWSTONE_INSTANCE", "")
+# The end of the names of the files that each node of a machine has for itself.
+OWN = f".{INSTANCE}" if INSTANCE else ""
+SECOND_SERVICE = "Give the second service of a machine its own host in the inventory, with flowstone_instance."
+CONFIG = f"{ETC}/{INSTANCE or 'server'}.properties"
 # The variables that Kafka's service had, for the service and the commands.
-ENVIRONMENT = f"{ETC}/environment"
+ENVIRONMENT = f"{ETC}/environment{OWN}"
 # The first line of a file that the playbooks render as a whole.
 HEADER = "# Ansible overwrites this file. Set keys in flowstone_config.\n"
 # The keys that the playbooks read. None of them has a secret.
 PUBLIC_KEYS = re.compile(
     r"(node|broker)\.id|process\.roles|broker\.rack|(advertised\.)?listeners|(metadata\.)?log\.dirs?|controller\.(quorum\..*|listener\.names)"
     r"|listener\.security\.protocol\.map|inter\.broker\.listener\.name|security\.inter\.broker\.protocol|.*sasl\.enabled\.mechanisms|super\.users"
-    r"|remote\.log\.storage\.system\.enable|rsm\.config\.storage\.root|flowstone\.(registry\.listener|audit\.dir)"
+    r"|remote\.log\.storage\.system\.enable|rsm\.config\.storage\.root|flowstone\.audit\.dir"
 )
 ALL_INTERFACES = ("", "0.0.0.0", "[::]")
 

@@ -12,9 +12,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from . import RefusalError, host, kafka, properties
+from . import RefusalError, grants, host, kafka, properties
 from .certificates import issued_at
-from .node_config import CONFIG, ENVIRONMENT, ETC, HEADER, PUBLIC_KEYS, NodeConfig, named_files
+from .node_config import CONFIG, ENVIRONMENT, ETC, HEADER, PUBLIC_KEYS, SECOND_SERVICE, NodeConfig, named_files
 
 HIDDEN = "(hidden)"
 FILES = ("server.properties", "secrets.properties", "users.properties", "node.pem", "ca.pem")
@@ -40,6 +40,10 @@ def survey(asked: Mapping[str, Any]) -> dict[str, Any]:
         "user": service["User"] or "flowstone",
         "group": service["Group"] or "flowstone",
         "kafka": of_kafka,
+        # Two hosts of the inventory may be one machine.
+        "machine": [socket.gethostname(), *(host.read(path).strip() for path in ("/etc/machine-id", "/proc/sys/kernel/random/boot_id"))],
+        "config_file": CONFIG,
+        "granted": grants.of_host(),
         "is_rendered": is_rendered,
         "config": {key: value if is_rendered or PUBLIC_KEYS.fullmatch(key) else HIDDEN for key, value in keys.items()},
         "started_with": list(keys) if is_running else started_with(config),
@@ -83,15 +87,19 @@ def kafka_state(unit: str, file: str, is_going_back: bool) -> tuple[dict[str, An
     unit = unit or noted.get("unit", "")
     state = {"runs": kafka.runs(unit), "is_prepared": bool(noted), "is_replaced": kafka.REPLACED.exists(), "problem": ""}
     state["is_done"] = host.read(kafka.REPLACED) == kafka.DONE and not state["runs"]
-    state["way_back"] = kafka.way_back(noted) if noted and is_going_back and not state["runs"] else {"problems": [], "overrides": []}
+    state["way_back"] = kafka.way_back(noted) if noted and is_going_back and not state["runs"] else {"problems": [], "overrides": [], "losses": []}
     if not state["runs"]:
         if noted and not state["is_replaced"] and host.checksum(noted["file"]) != noted["sum"]:
             state["problem"] = f"{noted['file']} has changed, and {unit} does not run. Start it."
         return state, ""
     try:
-        return state, kafka.Kafka(unit, file or noted.get("file", "")).text
+        text = kafka.Kafka(unit, file or noted.get("file", "")).text
     except RefusalError as problem:
         return state | {"problem": str(problem)}, ""
+    prepared, running = (NodeConfig(properties.parse(it)).id for it in (host.read(CONFIG), text))
+    if noted and prepared != running:
+        state["problem"] = f"{CONFIG} is for node {prepared}, and {unit} runs node {running}. {SECOND_SERVICE}"
+    return state, text
 
 
 def is_outdated(service: Mapping[str, str], config: NodeConfig, files: list[str]) -> bool:
@@ -146,9 +154,9 @@ def resolves(name: str) -> bool:
 
 
 def identity(directory: str) -> dict[str, str]:
-    """Whose a formatted directory is."""
+    """Whose a formatted directory is. One that began with ZooKeeper has broker.id."""
     meta = properties.parse(host.read(f"{directory}/meta.properties"))
-    return {"cluster": meta.get("cluster.id", ""), "node": meta.get("node.id", ""), "id": meta.get("directory.id", "")}
+    return {"cluster": meta.get("cluster.id", ""), "node": meta.get("node.id") or meta.get("broker.id", ""), "id": meta.get("directory.id", "")}
 
 
 def disks(devices: Mapping[str, str]) -> dict[str, list[str]]:
