@@ -19,6 +19,7 @@ use flowstone_controller::told_directory;
 use flowstone_metadata::{Image, Partition as Told};
 use flowstone_partition::Rules;
 use flowstone_partition::stalls::Timing;
+use flowstone_partition::stalls::Verdict;
 use flowstone_remote::Tier;
 use flowstone_runtime::local;
 use flowstone_store::{Log, LogSpec, StorageError, Store, Watcher, Whereabouts};
@@ -116,6 +117,19 @@ impl Replicas {
         add(&self.visits, all.len() as u64);
         all.sort_unstable_by_key(|(id, _)| *id);
         all.into_iter().map(|(_, partition)| Rc::clone(partition)).collect()
+    }
+
+    /// Applies the broker's verdict to this shard's leaders. Returns how many of them send their clients away.
+    pub fn follow_verdict(&self, verdict: Verdict) -> u64 {
+        let stalls = &self.work.stalls;
+        let was_cut_off = stalls.replace_verdict(verdict).cut_off_timeouts().is_some();
+        let timeouts = verdict.cut_off_timeouts();
+        if was_cut_off || timeouts.is_some() {
+            let mut count = 0;
+            self.for_each(|partition| count += u64::from(partition.check_cut_off(timeouts)));
+            stalls.cut_off_leaders.set(count);
+        }
+        stalls.cut_off_leaders.get()
     }
 
     /// Calls `look` with each open partition, in no particular order.

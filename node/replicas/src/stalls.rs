@@ -1,6 +1,5 @@
 //! A shard's state for ending stalls before Kafka's timeouts. The tasks are in node/broker's `cluster/stalls/`.
 
-use crate::replicas::Replicas;
 use flowstone_partition::stalls::Verdict;
 use flowstone_runtime::local::Notify;
 use flowstone_types::PartitionId;
@@ -23,27 +22,17 @@ pub struct Stalls {
     pub slow_removals: Cell<u64>,
 }
 
-impl Replicas {
-    /// Applies the broker's verdict to this shard's leaders. Returns how many of them send their clients away.
-    pub fn follow_verdict(&self, verdict: Verdict) -> u64 {
-        let stalls = &self.work.stalls;
-        let was_cut_off = stalls.verdict.replace(verdict).cut_off_timeouts().is_some();
-        let timeouts = verdict.cut_off_timeouts();
-        if was_cut_off || timeouts.is_some() {
-            let mut count = 0;
-            self.for_each(|partition| count += u64::from(partition.check_cut_off(timeouts)));
-            stalls.cut_off_leaders.set(count);
-        }
-        stalls.has_verdict.notify_all();
-        stalls.cut_off_leaders.get()
-    }
-}
-
 impl Stalls {
     /// Whether this broker may still lead.
     #[inline]
     pub const fn verdict(&self) -> Verdict {
         self.verdict.get()
+    }
+
+    /// Takes a new verdict. Returns the previous one.
+    pub(crate) fn replace_verdict(&self, verdict: Verdict) -> Verdict {
+        self.has_verdict.notify_all();
+        self.verdict.replace(verdict)
     }
 
     /// A partition has begun to wait for a follower.

@@ -16,11 +16,18 @@ mod acknowledged;
 use super::sent::Responses;
 use super::wanted::{Said, Wanted};
 use super::watch::{ChangeList, Watch, WatchRef};
-use acknowledged::LateHighWatermarks;
 use flowstone_base::refusal::Refusal;
 use flowstone_partition::Isolation;
-use flowstone_types::{NodeId, PartitionId};
+use flowstone_types::{Instant, NodeId, PartitionId};
 use std::sync::Arc;
+
+/// The resting partitions of which the follower has records above the high watermark that it knows.
+#[derive(Default)]
+struct LateHighWatermarks {
+    slots: Vec<u32>,
+    /// When they are read again.
+    due_at: Option<Instant>,
+}
 
 /// The partitions of a session, or of the last fetch without one.
 pub struct Places<K> {

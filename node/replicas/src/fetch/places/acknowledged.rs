@@ -1,17 +1,9 @@
 //! The partitions of a follower that acknowledges responses: their durable ends, and the high
 //! watermarks that the follower has yet to learn.
 
-use super::{Place, Places, make_due};
+use super::{LateHighWatermarks, Place, Places, make_due};
 use crate::fetch::sent::Sent;
 use flowstone_types::{Instant, PartitionId};
-
-/// The resting partitions of which the follower has records above the high watermark that it knows.
-#[derive(Default)]
-pub struct LateHighWatermarks {
-    pub slots: Vec<u32>,
-    /// When they are read again.
-    due_at: Option<Instant>,
-}
 
 impl LateHighWatermarks {
     /// Adds a partition that begins to rest, unless the follower knows that all of its records are committed.
