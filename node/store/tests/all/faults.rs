@@ -290,13 +290,15 @@ fn s17_a_flipped_bit_at_rest_is_never_served_as_good() {
             // Some files of each kind, some bits of each file.
             let files = done.entry(name.clone()).or_default();
             *files += 1;
-            if *files > 3 {
+            let is_journal = name == "journal";
+            if *files > 3 && !is_journal {
                 continue;
             }
             // Most of a journal's file is zeros that were never written over.
             let used = bytes.iter().rposition(|byte| *byte > 0).map_or(bytes.len(), |at| at + 1);
             let step = (used / 12).max(1);
-            for at in (0..used).step_by(step) {
+            // Only a bit of the journal's last append looks like a torn write.
+            for at in (0..used).step_by(step).chain(used.checked_sub(1).filter(|_| is_journal)) {
                 let at = if at == 0 { 0 } else { at - at % 2 + (at / step) % 2 }.min(used - 1);
                 let byte = bytes[at] ^ (1 << (at % 8));
                 let outcome = start_on(&image, &path, at as u64, byte);
