@@ -12,7 +12,7 @@ use flowstone_log::{Cut, CutEnd, OnDisk, Wanted, cut, cut_first};
 use flowstone_runtime::{PAGE_BYTES, give_way, now};
 use flowstone_types::{Instant, Offset};
 
-use crate::log::Inner;
+use crate::log::OpenLog;
 use crate::read::{READ_BYTES_MIN, ReadOut};
 use crate::read_cache::{Need, Piece, UNUSED_MAX, Window};
 use crate::store::Shard;
@@ -80,7 +80,7 @@ impl Ahead {
     }
 }
 
-impl Inner {
+impl OpenLog {
     /// The batches that follow an earlier read up to `wanted.from`. Returns `None` if there was no such read.
     pub(crate) async fn read_ahead(self: &Rc<Self>, wanted: Wanted) -> Option<ReadOut> {
         let Cursor { base, position, served, .. } = self.shard.take_cursor(self.id, wanted.from)?;

@@ -13,7 +13,7 @@ use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError};
 use crate::home::{flush_names, make_durable};
-use crate::log::{Inner, State};
+use crate::log::{OpenLog, OpenLogState};
 use crate::space::Recall;
 
 const PAGE: u64 = PAGE_BYTES as u64;
@@ -32,7 +32,7 @@ const LEFT_SHARE: u64 = 4;
 /// [`Cursor::allocated`] on a file system without fallocate: writes extend the file, page by page, zeros included.
 const UNLIMITED: u64 = u64::MAX;
 
-impl State {
+impl OpenLogState {
     /// The bytes that the segment has ahead of its batches.
     fn ahead(&self) -> u64 {
         let Cursor { built, allocated, .. } = self.writer.cursor();
@@ -48,7 +48,7 @@ impl State {
     }
 }
 
-impl Inner {
+impl OpenLog {
     /// Takes disk for `bytes` more of the segment, and for some beyond. Makes its file where there is none.
     pub async fn take_disk(&self, bytes: u64) -> Result<(), StorageError> {
         if self.state.borrow().writer.cursor().has_space_for(bytes) {
@@ -72,7 +72,7 @@ impl Inner {
         }
         // A truncation writes the batches that stay. A commit that runs before it may write batches that are about to be dropped.
         let is_commit = self.tasks.has(Activity::Commit);
-        let frees_space = |state: &State| {
+        let frees_space = |state: &OpenLogState| {
             state.truncations.is_cutting() && !is_commit || state.writer.has_early_batches()
         };
         let may_borrow = frees_space(&self.state.borrow());
@@ -115,7 +115,7 @@ impl Inner {
     }
 
     /// Begins the next step if the space ends soon. The log has just committed `bytes`.
-    pub fn allocate_ahead(self: &Rc<Self>, state: &State, bytes: u64) {
+    pub fn allocate_ahead(self: &Rc<Self>, state: &OpenLogState, bytes: u64) {
         let left = if self.is_apart() {
             AHEAD_APART_BYTES / 2 // A full disk leaves it at least this much.
         } else {
@@ -149,7 +149,7 @@ impl Inner {
     /// Cuts the segment's file to what it may keep ahead of its batches.
     pub async fn give_back(self: Rc<Self>, recall: Recall) {
         // A log that waits for space itself holds none, unless it is suspended.
-        let may_wait = |state: &State| state.claim.held() > 0 && !self.is_suspended();
+        let may_wait = |state: &OpenLogState| state.claim.held() > 0 && !self.is_suspended();
         self.until(|state| self.tasks.may_begin(Activity::Allocate) || !may_wait(state)).await;
         let Some(_allocating) = self.tasks.try_begin(Activity::Allocate) else { return };
         let space = self.log_dir().space();

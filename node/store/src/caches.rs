@@ -12,7 +12,7 @@ use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError, is_exhausted};
 use crate::indexes::Indexes;
-use crate::log::{Inner, Log, State};
+use crate::log::{Log, OpenLog, OpenLogState};
 use crate::store::Shard;
 
 /// How long a segment's file waits for a file descriptor, and how often it is tried. Past that its log waits, as for
@@ -69,7 +69,7 @@ impl Shard {
     /// A segment's file, open for reading and writing in the log's present way; made if `create`.
     pub async fn file(
         &self,
-        log: &Inner,
+        log: &OpenLog,
         base: Offset,
         create: bool,
     ) -> Result<File, StorageError> {
@@ -155,10 +155,10 @@ impl Log {
     }
 }
 
-impl Inner {
+impl OpenLog {
     /// Counts the memory of the active segment's indexes, after what may have changed it. Where those of all logs
     /// take too much, the ones that grew keep fewer entries, until they take no more than before.
-    pub fn count_indexes(&self, state: &mut State) {
+    pub fn count_indexes(&self, state: &mut OpenLogState) {
         let before = state.index_bytes;
         let mut memory = state.core.active().index_memory();
         if memory == before {

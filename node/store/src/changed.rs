@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use flowstone_log::Activity;
 
-use crate::log::{Inner, Log};
+use crate::log::{Log, OpenLog};
 use crate::store::Store;
 
 /// The numbers of some logs of a shard.
@@ -75,7 +75,7 @@ impl Store {
     }
 }
 
-impl Inner {
+impl OpenLog {
     /// Has housekeeping look at this log.
     #[inline]
     pub fn mark_changed(&self) {

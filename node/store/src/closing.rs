@@ -9,7 +9,7 @@ use flowstone_types::millis;
 use crate::disk::AT_ONCE;
 use crate::error::StorageError;
 use crate::gather::gather_bounded;
-use crate::log::{Inner, Log, LogState, State};
+use crate::log::{Log, LogState, OpenLog, OpenLogState};
 use crate::store::Store;
 use crate::tail::Tail;
 use crate::undelete;
@@ -101,7 +101,7 @@ impl Store {
     }
 }
 
-impl Inner {
+impl OpenLog {
     /// Takes no more, and returns once nothing of this log is under way.
     async fn close(&self) {
         {
@@ -129,7 +129,8 @@ impl Inner {
 
     /// Writes and flushes what waits, stores all that a clean shutdown stores, and closes.
     async fn close_cleanly(self: Rc<Self>) -> Result<(), StorageError> {
-        let is_taken = |state: &State| !state.writer.has_queued() || !state.writer.is_online();
+        let is_taken =
+            |state: &OpenLogState| !state.writer.has_queued() || !state.writer.is_online();
         let is_idle =
             || self.tasks.may_begin(Activity::Commit) && !self.tasks.has(Activity::Allocate);
         self.until(|state| is_taken(state) && is_idle()).await;

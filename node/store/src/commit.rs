@@ -35,7 +35,7 @@ use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::drive::Drive;
 use crate::journal::{Journal, Piece};
-use crate::log::{Inner, State};
+use crate::log::{OpenLog, OpenLogState};
 use crate::progress::Meter;
 use crate::tail::Run;
 use group::Member;
@@ -66,7 +66,7 @@ pub struct Committer {
     to_journal: Queue,
     to_segments: Queue,
     to_page_cache: Queue,
-    full: RefCell<Vec<Rc<Inner>>>,
+    full: RefCell<Vec<Rc<OpenLog>>>,
     /// When the logs in `full`, which have found no disk space, are tried again, however busy the
     /// other logs are.
     retry_at: Cell<Instant>,
@@ -82,7 +82,7 @@ pub struct Committer {
 /// The logs that wait for one route.
 #[derive(Default)]
 struct Queue {
-    logs: RefCell<Vec<Rc<Inner>>>,
+    logs: RefCell<Vec<Rc<OpenLog>>>,
     /// Logs whose preparation has ended (`preparation.rs`), and that wait to join a group.
     prepared: RefCell<Vec<Member>>,
     wake: Notify,
@@ -109,7 +109,7 @@ impl Queue {
 /// The working memory of one lane.
 #[derive(Default)]
 struct Lane {
-    logs: Vec<Rc<Inner>>,
+    logs: Vec<Rc<OpenLog>>,
     members: Vec<Member>,
     pieces: Vec<Piece>,
     /// The permit of [`Committer::journal_turn`], while this lane holds it.
@@ -193,7 +193,7 @@ impl Committer {
     }
 
     /// Notes that `log` has something to write or flush.
-    pub fn queue(&self, log: &Rc<Inner>, state: &mut State) {
+    pub fn queue(&self, log: &Rc<OpenLog>, state: &mut OpenLogState) {
         let route = self.route(log, state);
         state.group.is_queued = route.is_some();
         if let Some(queue) = route.map(|route| self.queue_of(route)) {
@@ -203,14 +203,14 @@ impl Committer {
     }
 
     /// Notes that `log` found no space, and tries again later.
-    pub fn retry(&self, log: Rc<Inner>) {
+    pub fn retry(&self, log: Rc<OpenLog>) {
         self.full.borrow_mut().push(log);
         self.retry_at.set(self.retry_at.get().min(now().after(FULL_RETRY)));
         self.to_journal.wake_lanes();
     }
 
     /// Takes `log` out of its queues.
-    pub fn forget(&self, log: &Inner) {
+    pub fn forget(&self, log: &OpenLog) {
         let routes = [&self.to_journal, &self.to_segments, &self.to_page_cache];
         for queue in routes.map(|it| &it.logs).into_iter().chain([&self.full]) {
             queue.borrow_mut().retain(|queued| queued.id != log.id);
@@ -244,7 +244,7 @@ impl Committer {
 
     /// The route of the log's next group. `None` while the log is suspended, or must wait for the
     /// groups that it is in. The log is queued again afterwards.
-    fn route(&self, log: &Inner, state: &State) -> Option<Route> {
+    fn route(&self, log: &OpenLog, state: &OpenLogState) -> Option<Route> {
         let is_free = log.tasks.may_begin(Activity::Commit);
         if state.writer.is_cached() {
             return is_free.then_some(Route::PageCache);
@@ -269,7 +269,7 @@ impl Committer {
     }
 
     /// The route of a write of `bytes`.
-    fn route_of(&self, state: &State, bytes: u64, unwritten_bytes: u64) -> Route {
+    fn route_of(&self, state: &OpenLogState, bytes: u64, unwritten_bytes: u64) -> Route {
         if self.journal.is_enabled() && state.uses_journal() {
             self.routing.borrow().route(bytes, unwritten_bytes)
         } else if state.writer.is_cached() {

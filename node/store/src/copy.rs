@@ -11,7 +11,7 @@ use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 use thiserror::Error;
 
 use crate::error::AppendError;
-use crate::log::{Log, State};
+use crate::log::{Log, OpenLogState};
 
 /// Where a log ends after [`Log::append_as_follower`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,7 +80,7 @@ impl Log {
     }
 }
 
-impl State {
+impl OpenLogState {
     /// Takes the first of these batches out and gives it its place; `None` where nothing more is to be copied.
     fn copy_first(
         &mut self,

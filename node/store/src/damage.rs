@@ -1,6 +1,6 @@
 //! Tracks the damaged segments of an open log, and schedules their repairs (`repair.rs`).
 //!
-//! A read, an upload or a compaction that fails on a segment calls [`Inner::read_failed`]. The offset is then read again from time to
+//! A read, an upload or a compaction that fails on a segment calls [`OpenLog::read_failed`]. The offset is then read again from time to
 //! time. The damage counts until that read or a repair succeeds, or until the log no longer has the offset. A restart forgets it,
 //! unless a whole segment is lost (`shortened.rs`).
 //!
@@ -22,7 +22,7 @@ use flowstone_runtime::{now, spawn};
 use flowstone_types::{Instant, Offset};
 
 use crate::error::{Action, ReadError, StorageError};
-use crate::log::{Inner, Log, State};
+use crate::log::{Log, OpenLog, OpenLogState};
 use crate::store::Store;
 use crate::transactions;
 
@@ -139,7 +139,7 @@ impl ReadError {
     }
 }
 
-impl State {
+impl OpenLogState {
     /// Whether the active segment is damaged or in doubt. A repair needs a sealed segment.
     pub fn has_active_damage(&self) -> bool {
         self.damaged.0.contains_key(&self.core.active().base)
@@ -234,7 +234,7 @@ impl Store {
     }
 }
 
-impl Inner {
+impl OpenLog {
     /// Notes that reading the records at `offset` from disk has failed. Errors that do not indicate
     /// damage are ignored.
     pub fn read_failed(&self, offset: Offset, error: &ReadError) {

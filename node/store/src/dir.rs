@@ -36,10 +36,10 @@ pub use partitions::{FoundPartition, is_cut_allowed};
 
 /// One of `log.dirs`. Clones are the same directory; any shard may hold one.
 #[derive(Clone)]
-pub struct LogDir(Arc<Shared>);
+pub struct LogDir(Arc<SharedLogDir>);
 
 #[derive(Default)]
-struct Shared {
+struct SharedLogDir {
     path: PathBuf,
     directory_id: Uuid,
     /// The marker of the clean shutdown before this start, as it was.
@@ -102,7 +102,7 @@ impl LogDir {
             }
         }
         let saved = SavedCopies::find(&path, &entries).await;
-        let dir = Self(Arc::new(Shared {
+        let dir = Self(Arc::new(SharedLogDir {
             path,
             directory_id,
             marker,
@@ -111,7 +111,7 @@ impl LogDir {
             saved,
             checkpoints: Mutex::new(checkpoints),
             partitions: Mutex::new(PartitionTable::among(&entries, clean, redone.offline)),
-            ..Shared::default()
+            ..SharedLogDir::default()
         }));
         let _ = dir.measure_space().await; // Nothing is allocated ahead until a tick has measured it.
         info!(path = %dir.path().display(), clean, partitions = dir.partition_count(), "log directory opened");
@@ -123,7 +123,12 @@ impl LogDir {
     pub fn offline(path: impl Into<PathBuf>, directory_id: Uuid, error: StorageError) -> Self {
         let path = path.into();
         error!(dir = %path.display(), %error, "the log directory is offline, with all its partitions. Check the disk, then restart");
-        Self(Arc::new(Shared { path, directory_id, failure: error.into(), ..Shared::default() }))
+        Self(Arc::new(SharedLogDir {
+            path,
+            directory_id,
+            failure: error.into(),
+            ..SharedLogDir::default()
+        }))
     }
 
     /// Where it is.

@@ -17,7 +17,7 @@ use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError};
 use crate::home::{flush_names, write_file};
-use crate::log::{Inner, Log};
+use crate::log::{Log, OpenLog};
 
 /// The files of a segment. The batches come last.
 const KINDS: [FileKind; 4] =
@@ -122,7 +122,7 @@ impl Download {
     }
 
     /// Whether the log still begins where the download ends, and nothing else changes its oldest segments.
-    fn fits(&self, log: &Inner) -> bool {
+    fn fits(&self, log: &OpenLog) -> bool {
         let state = log.state.borrow();
         let core = &state.core;
         state.writer.is_open()
@@ -137,7 +137,7 @@ impl Download {
     /// With an `end`, the file is cut there and flushed.
     async fn write(
         &self,
-        log: &Inner,
+        log: &OpenLog,
         (base, kind): (Offset, FileKind),
         parts: Vec<Bytes>,
         position: u64,

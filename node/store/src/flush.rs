@@ -11,9 +11,9 @@ use flowstone_runtime::turn_began;
 
 use crate::error::{Action, StorageError};
 use crate::home::flush_names;
-use crate::log::Inner;
+use crate::log::OpenLog;
 
-impl Inner {
+impl OpenLog {
     /// Flushes all that is written.
     pub async fn flush(self: &Rc<Self>) -> Result<(), StorageError> {
         let _flushing = self.tasks.begin(Activity::Flush).await;

@@ -20,7 +20,7 @@ use crate::cleaning::Cleaning;
 use crate::damage::DamagedSegments;
 use crate::error::StorageError;
 use crate::gather::gather;
-use crate::log::{Inner, Log, State, Watcher};
+use crate::log::{Log, OpenLog, OpenLogState, Watcher};
 use crate::opening::Identity;
 use crate::store::Store;
 use crate::tail::Tail;
@@ -51,7 +51,7 @@ pub struct DetachedLog {
     traffic: LogTraffic,
 }
 
-/// The fields of a log's [`State`] that move to another shard.
+/// The fields of a log's [`OpenLogState`] that move to another shard.
 struct MovingState {
     core: Core,
     writer: Writer<StorageError>,
@@ -67,9 +67,9 @@ struct MovingState {
 }
 
 impl MovingState {
-    fn of(state: State) -> Self {
+    fn of(state: OpenLogState) -> Self {
         // Without `..`, so that a new field does not compile until it moves, or is at rest here.
-        let State {
+        let OpenLogState {
             core,
             writer,
             tail,
@@ -108,8 +108,8 @@ impl MovingState {
     }
 
     /// The log's state on this shard.
-    fn into_state(self) -> State {
-        State {
+    fn into_state(self) -> OpenLogState {
+        OpenLogState {
             room_waiting: self.writer.queued_batches().map(|batch| batch.bytes.len()).sum(),
             tail: self.tail.copy_newest(TAIL_BYTES_MAX),
             claim: self.claim,
@@ -120,7 +120,7 @@ impl MovingState {
             damaged: self.damaged,
             store_asked_below: self.store_asked_below,
             unretired: self.unretired,
-            ..State::new(self.core, self.writer)
+            ..OpenLogState::new(self.core, self.writer)
         }
     }
 }
@@ -214,18 +214,18 @@ impl Log {
     }
 }
 
-fn is_healthy(log: &Inner) -> bool {
+fn is_healthy(log: &OpenLog) -> bool {
     log.state.borrow().writer.is_online() && !log.shard.closed.get()
 }
 
 /// Whether it is healthy, and has no task that takes long.
-fn may_leave(log: &Inner) -> bool {
+fn may_leave(log: &OpenLog) -> bool {
     let lasting =
         [Activity::Pass, Activity::Repair, Activity::Move, Activity::Retention, Activity::Suspend];
     is_healthy(log) && !lasting.into_iter().any(|activity| log.tasks.has(activity))
 }
 
-fn resume(log: &Rc<Inner>) {
+fn resume(log: &Rc<OpenLog>) {
     if log.state.borrow().writer.is_open() {
         log.resume();
     }
@@ -258,7 +258,7 @@ async fn leave_journal(log: Log, until: Instant) -> Option<PartitionId> {
     is_released.then(|| log.id())
 }
 
-async fn pause(log: Rc<Inner>, until: Instant) {
+async fn pause(log: Rc<OpenLog>, until: Instant) {
     if !matches!(log.state.borrow().departure, Departure::Prepared) || !may_leave(&log) {
         return;
     }

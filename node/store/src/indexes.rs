@@ -17,7 +17,7 @@ use flowstone_types::{Offset, Timestamp};
 
 use crate::error::{Action, ReadError, StorageError};
 use crate::home::write_file;
-use crate::log::Inner;
+use crate::log::OpenLog;
 use crate::scan::{SegmentScan, are_of_whole};
 use crate::shortened::indexed_end;
 
@@ -38,7 +38,7 @@ impl Indexes {
     }
 }
 
-impl Inner {
+impl OpenLog {
     /// The indexes of a sealed segment: kept, loaded, or (where the files are damaged) built again.
     pub async fn indexes(
         self: &Rc<Self>,

@@ -36,7 +36,7 @@ use flowstone_runtime::{File, fs, now, random_u64, sleep, spawn};
 
 use crate::dir::LogDir;
 use crate::error::{Action, StorageError, is_exhausted, out_of_space};
-use crate::log::Inner;
+use crate::log::OpenLog;
 use crate::tail::Run;
 use frames::{FrameBuffer, page_frame};
 
@@ -45,11 +45,11 @@ pub(crate) use growth::JournalSizes;
 /// A journal counts as idle after this long without an append.
 const IDLE_AFTER: Duration = Duration::from_millis(20);
 
-type Books = books::Books<Rc<Inner>>;
+type Books = books::Books<Rc<OpenLog>>;
 
 /// One log's part of a write to the journal.
 pub(crate) struct Piece {
-    pub log: Rc<Inner>,
+    pub log: Rc<OpenLog>,
     pub run: Run,
     /// The checksum of the run's batches.
     pub checksum: u32,

@@ -1,6 +1,6 @@
 //! One open log: appending, and queries that need no I/O.
 
-mod inner;
+mod open_log;
 mod state;
 
 use std::path::Path;
@@ -15,8 +15,8 @@ use flowstone_types::{Instant, LeaderEpoch, Offset, PartitionId, Timestamp, Uuid
 
 use crate::error::{AppendError, StorageError};
 
-pub(crate) use inner::Inner;
-pub(crate) use state::State;
+pub(crate) use open_log::OpenLog;
+pub(crate) use state::OpenLogState;
 
 /// The owner of a log, which is told when batches are durable, and when the log fails. The log
 /// holds no borrow during these calls, so a watcher may append and read.
@@ -71,7 +71,7 @@ pub type LogState = Status<StorageError>;
 
 /// An open log. Clones are the same log.
 #[derive(Clone)]
-pub struct Log(pub(crate) Rc<Inner>);
+pub struct Log(pub(crate) Rc<OpenLog>);
 
 impl Log {
     /// Assigns the offsets of a checked batch, and queues it for the next group commit. This never
@@ -329,7 +329,7 @@ impl Log {
     }
 }
 
-impl State {
+impl OpenLogState {
     /// The result of an append for a batch that the log has already.
     fn retried(&self, batch: &Checked, known: Duplicate) -> Appended {
         Appended {

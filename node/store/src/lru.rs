@@ -5,14 +5,14 @@ use std::hash::Hash;
 
 /// A map that forgets what was used longest ago once its weights pass a limit.
 pub struct Lru<K, V> {
-    entries: HashMap<K, Entry<V>>,
+    entries: HashMap<K, LruEntry<V>>,
     order: BTreeMap<u64, K>,
     clock: u64,
     weight: usize,
     limit: usize,
 }
 
-struct Entry<V> {
+struct LruEntry<V> {
     value: V,
     weight: usize,
     used: u64,
@@ -44,7 +44,7 @@ impl<K: Hash + Eq + Copy, V> Lru<K, V> {
         self.remove(key);
         self.clock += 1;
         self.order.insert(self.clock, key);
-        self.entries.insert(key, Entry { value, weight, used: self.clock });
+        self.entries.insert(key, LruEntry { value, weight, used: self.clock });
         self.weight += weight;
     }
 

@@ -23,7 +23,7 @@ use crate::dir::{CheckpointOffsets, Claim, LogDir};
 use crate::error::{Action, StorageError};
 use crate::home::{self, Owner};
 use crate::load;
-use crate::log::{Inner, Log, State, Watcher};
+use crate::log::{Log, OpenLog, OpenLogState, Watcher};
 use crate::read::DamageLines;
 use crate::store::{Shard, Store};
 
@@ -181,7 +181,7 @@ impl Store {
         let mut core = Core::new(config, jitter_seed, opened);
         core.lead(leader_epoch);
         let cleaning = Cleaning::new(cleaned, tombstones);
-        let mut state = State::opened(core, cursor, unstored, is_stored);
+        let mut state = OpenLogState::opened(core, cursor, unstored, is_stored);
         state.cleaning = cleaning;
         let identity = Identity { dir: at, path, topic, id };
         let log = self.new_log(identity, state, stored_high_watermark, watcher, is_apart);
@@ -204,7 +204,7 @@ impl Store {
     pub(crate) fn new_log(
         &self,
         identity: Identity,
-        state: State,
+        state: OpenLogState,
         stored_high_watermark: Offset,
         watcher: Rc<dyn Watcher>,
         is_apart: bool,
@@ -213,7 +213,7 @@ impl Store {
         let Identity { dir: at, path, topic, id } = identity;
         let number = shard.next_id.get();
         shard.next_id.set(number + 1);
-        let log = Log(Rc::new(Inner {
+        let log = Log(Rc::new(OpenLog {
             id: number,
             shard: shard.clone(),
             dir: Cell::new(at),

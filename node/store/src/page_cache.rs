@@ -13,12 +13,12 @@ use flowstone_runtime::{sleep, spawn};
 use crate::error::StorageError;
 use crate::home::write_file;
 use crate::load::remove;
-use crate::log::Inner;
+use crate::log::OpenLog;
 
 /// How long until a flush that found no file descriptor is tried again.
 const FLUSH_RETRY: Duration = Duration::from_millis(500);
 
-impl Inner {
+impl OpenLog {
     /// Starts the background task, if it has work and is not running.
     pub fn flush_in_background(self: &Rc<Self>) {
         if self.state.borrow().has_background_task || !self.has_background_work() {

@@ -16,7 +16,7 @@ use flowstone_runtime::{Boxed, Buffer, PAGE_BYTES, now};
 use flowstone_types::{Instant, Offset};
 
 use crate::error::{Action, ReadError, StorageError};
-use crate::log::{Inner, Log, LogState};
+use crate::log::{Log, LogState, OpenLog};
 use crate::read_cache::{Need, Window};
 
 /// The smallest and the largest first read from disk. A smaller read would cost as much, and a
@@ -366,7 +366,7 @@ fn waiting<'a>(batches: impl Iterator<Item = &'a QueuedBatch>, wanted: Wanted) -
     ReadOut { held_bytes: out.bytes, ..out }
 }
 
-impl Inner {
+impl OpenLog {
     fn may_read(&self) -> bool {
         self.tasks.may_begin(Activity::Read)
     }

@@ -15,7 +15,7 @@ use flowstone_runtime::{PAGE_BYTES, now, spawn};
 use flowstone_types::{Instant, Offset};
 
 use crate::error::ReadError;
-use crate::log::Inner;
+use crate::log::OpenLog;
 
 /// A reader that has not continued for this long loses its read-ahead.
 pub(crate) const UNUSED_MAX: Duration = Duration::from_secs(30);
@@ -125,7 +125,7 @@ impl ReadCache {
     }
 }
 
-impl Inner {
+impl OpenLog {
     /// The piece with the first of `positions`. If there is none, begins to read them, as far as no other piece has them.
     pub(crate) fn piece(
         self: &Rc<Self>,

@@ -42,7 +42,7 @@ use tracing::warn;
 use crate::cleaning::Stop;
 use crate::damage::Outcome;
 use crate::error::{ReadError, StorageError};
-use crate::log::{Inner, Log, State};
+use crate::log::{Log, OpenLog, OpenLogState};
 
 pub use sources::Sources;
 
@@ -122,7 +122,7 @@ impl Log {
 
 /// One attempt for one segment.
 struct Repair<'a, S> {
-    log: &'a Rc<Inner>,
+    log: &'a Rc<OpenLog>,
     span: Span,
     sources: &'a S,
     bytes_max: usize,
@@ -168,7 +168,7 @@ impl<S: Sources> Repair<'_, S> {
     }
 
     /// Waits until replication has `reached` a state.
-    async fn replicated(&self, reached: impl Fn(&State) -> bool) -> Result<(), Unrepaired> {
+    async fn replicated(&self, reached: impl Fn(&OpenLogState) -> bool) -> Result<(), Unrepaired> {
         let until = now().after(REPLICATION_PATIENCE);
         while !reached(&self.log.state.borrow()) {
             if now() >= until {

@@ -33,10 +33,10 @@ const LAST_BYTES: u64 = 1 << 20;
 
 /// What the shards know of a directory's reserve.
 #[derive(Default)]
-pub(crate) struct Reserve(Mutex<State>);
+pub(crate) struct Reserve(Mutex<ReserveState>);
 
 #[derive(Default)]
-struct State {
+struct ReserveState {
     content: Content,
     is_being_filled: bool,
     /// Steps that use the reserve's space, or wait for it.
@@ -57,7 +57,7 @@ enum Content {
 }
 
 /// Changes the state when a step ends, also if the step is given up on the way.
-struct AtEnd<'a>(&'a Reserve, fn(&mut State));
+struct AtEnd<'a>(&'a Reserve, fn(&mut ReserveState));
 
 impl Reserve {
     /// Whether the free space is meant for a step that has emptied the reserve.
@@ -90,13 +90,13 @@ impl Reserve {
         loan
     }
 
-    async fn wait_while(&self, is_busy: fn(&State) -> bool) {
+    async fn wait_while(&self, is_busy: fn(&ReserveState) -> bool) {
         while is_busy(&self.state()) {
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ReserveState> {
         lock(&self.0)
     }
 }

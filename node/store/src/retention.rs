@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 use crate::error::{Action, ReadError, StorageError, out_of_space};
 use crate::home::{flush_names, write_file};
-use crate::log::{Inner, Log, LogState};
+use crate::log::{Log, LogState, OpenLog};
 use crate::store::Store;
 
 /// Retention looks at this many logs before other tasks have a turn.
@@ -71,7 +71,7 @@ impl Store {
 }
 
 /// Gives up what retention says may go.
-async fn retain(log: &Rc<Inner>, now: Timestamp) -> Result<(), ReadError> {
+async fn retain(log: &Rc<OpenLog>, now: Timestamp) -> Result<(), ReadError> {
     let mut may_roll = true;
     loop {
         log.report(); // What was just flushed is told first: no log starts above its durable end.
@@ -104,7 +104,7 @@ async fn retain(log: &Rc<Inner>, now: Timestamp) -> Result<(), ReadError> {
 }
 
 /// Finds the largest timestamp of the sealed segment at `base`.
-pub(crate) async fn date(log: &Rc<Inner>, base: Offset) -> Result<(), ReadError> {
+pub(crate) async fn date(log: &Rc<OpenLog>, base: Offset) -> Result<(), ReadError> {
     let largest = match largest_timestamp(log, base).await {
         Ok(largest) => largest,
         // What cannot be read tells no time, and must not stay for ever: its file's time counts.
@@ -121,7 +121,7 @@ pub(crate) async fn date(log: &Rc<Inner>, base: Offset) -> Result<(), ReadError>
 /// An empty file may be much younger than the records that it stands for, so it expires with the next records at the latest. That does
 /// not hold while its own records may come back: they may have later timestamps, and other replicas follow the log start.
 pub(crate) async fn largest_timestamp(
-    log: &Rc<Inner>,
+    log: &Rc<OpenLog>,
     base: Offset,
 ) -> Result<Option<TimestampOffset>, ReadError> {
     let bytes = log.state.borrow().core.locate(base).bytes;
@@ -148,7 +148,7 @@ pub(crate) async fn largest_timestamp(
 }
 
 /// Whether batches of the active segment wait for space, and no earlier segment does.
-fn is_stuck(log: &Inner) -> bool {
+fn is_stuck(log: &OpenLog) -> bool {
     let state = log.state.borrow();
     matches!(state.writer.status(), LogState::Full)
         && state.writer.cursor().segment == state.core.active().base
@@ -157,7 +157,7 @@ fn is_stuck(log: &Inner) -> bool {
 
 /// Ends the active segment before the batches that wait for space, if all its earlier records can be deleted. `has_expired`
 /// says whether retention wants all of the segment. Returns whether the segment has ended.
-fn roll_before_waiting(log: &Inner, has_expired: bool, now: Timestamp) -> bool {
+fn roll_before_waiting(log: &OpenLog, has_expired: bool, now: Timestamp) -> bool {
     let mut state = log.state.borrow_mut();
     if !state.writer.has_only_batches() {
         return false;
@@ -184,7 +184,7 @@ fn roll_before_waiting(log: &Inner, has_expired: bool, now: Timestamp) -> bool {
 }
 
 /// Forgets the `count` oldest segments, or those of them that nobody writes or stores.
-async fn forget(log: &Rc<Inner>, count: usize) -> Result<(), ReadError> {
+async fn forget(log: &Rc<OpenLog>, count: usize) -> Result<(), ReadError> {
     // The file of the next segment must be durable first. Otherwise a replay could create a deleted segment again.
     let next = {
         let state = log.state.borrow();
@@ -222,7 +222,7 @@ async fn forget(log: &Rc<Inner>, count: usize) -> Result<(), ReadError> {
 
 /// Stores the producers that only the batches of the `count` oldest segments tell of: those segments ended, and were not
 /// stored for want of space. Returns `false` if there is still none, or if another task stores segments.
-async fn keep_producers(log: &Rc<Inner>, count: usize) -> Result<bool, StorageError> {
+async fn keep_producers(log: &Rc<OpenLog>, count: usize) -> Result<bool, StorageError> {
     let Some(_storing) = log.tasks.try_begin(Activity::Store) else { return Ok(false) };
     let sealed = {
         let state = log.state.borrow();
@@ -249,7 +249,7 @@ async fn keep_producers(log: &Rc<Inner>, count: usize) -> Result<bool, StorageEr
 
 /// Renames the files of the expired segments, to be removed after `file.delete.delay.ms`. `one_by_one`: each rename is on
 /// stable storage before the next.
-async fn retire(log: &Inner, one_by_one: bool) -> Result<(), StorageError> {
+async fn retire(log: &OpenLog, one_by_one: bool) -> Result<(), StorageError> {
     let Some(_retention) = log.tasks.try_begin(Activity::Retention) else { return Ok(()) };
     let due = now().after(millis(log.state.borrow().core.config().file_delete_delay_ms));
     let bases = std::mem::take(&mut log.state.borrow_mut().unretired);
@@ -282,7 +282,7 @@ const fn removal_order(one_by_one: bool) -> [FileKind; 5] {
 
 /// Renames one file of a segment, to be removed when `due`. Returns whether it was there.
 pub async fn retire_file(
-    log: &Inner,
+    log: &OpenLog,
     base: Offset,
     kind: FileKind,
     due: Instant,

@@ -15,12 +15,12 @@ use flowstone_types::{Offset, Timestamp};
 
 use crate::error::{Action, StorageError};
 use crate::home::{flush_names, write_file};
-use crate::log::Inner;
+use crate::log::OpenLog;
 
 /// How often a shutdown tries to store what a log has left to store.
 const LAST_ATTEMPTS: u32 = 3;
 
-impl Inner {
+impl OpenLog {
     /// Ends the active segment, as an append does, and waits until it is stored.
     pub async fn roll(self: &Rc<Self>, now: Timestamp) {
         assert!(!self.is_suspended(), "a suspended log keeps its segments");
@@ -144,7 +144,7 @@ pub(crate) async fn store_files(path: &Path, sealed: &Sealed) -> Result<(), Stor
     write_file(path, &segment_file(sealed.next, FileKind::Snapshot), sealed.snapshot.clone()).await
 }
 
-impl crate::log::State {
+impl crate::log::OpenLogState {
     /// Gives up storing these oldest segments. The next segment stores the leader epochs that they were to store.
     pub fn forget_unstored(&mut self, bases: &[Offset]) {
         let gone = bases.iter().filter_map(|base| self.sealing.remove(base));

@@ -4,7 +4,7 @@
 //!
 //! Invariant: index files that show a loss are not rebuilt while another replica may have the
 //! records, so a restart finds the loss again. All code that skips a gap at a segment's end calls
-//! [`Inner::check_end`].
+//! [`OpenLog::check_end`].
 //!
 //! If the oldest local segments of a tiered log are lost, the remote store may have their records. They are not skipped before
 //! tiered storage has looked for them ([`Log::lost_front`]).
@@ -23,7 +23,7 @@ use tracing::{error, warn};
 use crate::error::{Action, ReadError, StorageError};
 use crate::home::write_file;
 use crate::load::remove;
-use crate::log::{Inner, Log, State};
+use crate::log::{Log, OpenLog, OpenLogState};
 use crate::retention::date;
 use crate::scan::SegmentScan;
 
@@ -40,7 +40,7 @@ impl Log {
     }
 }
 
-impl State {
+impl OpenLogState {
     fn lost_front(&self) -> Option<Offset> {
         let core = &self.core;
         let is_tiered = core.config().is_tiered || core.has_remote_part();
@@ -50,7 +50,7 @@ impl State {
     }
 }
 
-impl Inner {
+impl OpenLog {
     /// Whether another replica or the remote store may have the lost records of the segment at `base`.
     pub fn may_get_back(&self, base: Offset) -> bool {
         let may_be_in_store = self.state.borrow().lost_front().is_some_and(|end| base < end);

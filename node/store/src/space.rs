@@ -19,7 +19,7 @@ use crate::dir::{LogDir, lock};
 use crate::disk::AT_ONCE;
 use crate::error::StorageError;
 use crate::gather::gather_bounded;
-use crate::log::Inner;
+use crate::log::OpenLog;
 use crate::store::Shard;
 
 /// The least time between two measurements of the free space. Each shard ticks once a second.
@@ -215,14 +215,14 @@ impl Shard {
         if recall == Recall::All {
             self.committers[at].journal.give_back();
         }
-        let has_too_much = |log: &&Rc<Inner>| {
+        let has_too_much = |log: &&Rc<OpenLog>| {
             let claim = log.state.borrow().claim;
             log.dir() == at && claim.held() > log.log_dir().space().kept_after(recall, claim)
         };
         let logs =
             self.logs.borrow().values().map(|it| &it.0).filter(has_too_much).cloned().collect();
         let at_once = AT_ONCE.min(self.config.open_files_max);
-        gather_bounded(logs, at_once, |log: Rc<Inner>| log.give_back(recall)).await;
+        gather_bounded(logs, at_once, |log: Rc<OpenLog>| log.give_back(recall)).await;
     }
 }
 

@@ -13,13 +13,13 @@ use flowstone_runtime::{Buffer, PAGE_BYTES};
 
 use crate::error::{Action, StorageError};
 use crate::load::remove;
-use crate::log::{Inner, State};
+use crate::log::{OpenLog, OpenLogState};
 use crate::tail::{Run, Tail};
 
 /// In a group for the segments or the page cache, a log adds no further batches once it has this many bytes.
 const LOG_BYTES_MAX: usize = 4 << 20;
 
-impl State {
+impl OpenLogState {
     /// Copies a run into new pages that begin with `before`.
     fn new_run(&self, before: &[u8], run: NextRun) -> Run {
         let Cursor { segment, built, .. } = self.writer.cursor();
@@ -50,7 +50,7 @@ impl State {
     }
 }
 
-impl Inner {
+impl OpenLog {
     /// Copies the next queued batches into pages, if that needs no I/O.
     pub fn build_now(&self) -> Option<Run> {
         let mut state = self.state.borrow_mut();
@@ -125,7 +125,7 @@ impl Inner {
         Ok(Some(run))
     }
 
-    fn note_built(&self, state: &mut State, next: NextRun, run: &Run) {
+    fn note_built(&self, state: &mut OpenLogState, next: NextRun, run: &Run) {
         state.writer.built(next, run.extent());
         // Batches that were queued before the disk became full no longer count in `room_waiting`,
         // because `trouble` has released their bytes.

@@ -18,7 +18,7 @@ use crate::disk::Disk;
 use crate::error::StorageError;
 use crate::indexes::Indexes;
 use crate::journal::Journal;
-use crate::log::{Inner, Log};
+use crate::log::{Log, OpenLog};
 use crate::lru::Lru;
 use crate::producer_memory::ProducerCounts;
 use crate::progress::Meter;
@@ -43,7 +43,7 @@ pub(crate) struct Shard {
     pub cursors: RefCell<Lru<(u64, Offset), Cursor>>,
     pub reads: RefCell<ReadCache>,
     /// Logs that could not store a sealed segment.
-    pub unstored: RefCell<Vec<Rc<Inner>>>,
+    pub unstored: RefCell<Vec<Rc<OpenLog>>>,
     pub logs: RefCell<BTreeMap<u64, Log>>,
     /// Logs that may have changed since the last checkpoint.
     pub changed: LogSet,

@@ -16,7 +16,7 @@ use tracing::warn;
 use crate::dir::LogDir;
 use crate::disk::Disk;
 use crate::gather::gather;
-use crate::log::Inner;
+use crate::log::OpenLog;
 use crate::store::Store;
 
 /// The time between two ticks of a shard.
@@ -84,7 +84,7 @@ impl Store {
         // Behind retention, which may have made room, and takes nothing that is being stored.
         let unstored: Vec<_> =
             shard.unstored.borrow_mut().extract_if(.., |log| log.dir() == at).collect();
-        unstored.iter().for_each(Inner::store_sealed);
+        unstored.iter().for_each(OpenLog::store_sealed);
         self.begin_cleaning(at, time);
         self.note_for_checkpoint(at, began);
         if shard.config.dirs[at].take_due_checkpoint(began) {
@@ -202,7 +202,7 @@ async fn remove_file(dir: &LogDir, path: &Path, late_at: Instant) -> io::Result<
 }
 
 /// Frees the runs that the page cache has too, also in a log that has become idle.
-fn drop_cached_runs(log: &Inner) {
+fn drop_cached_runs(log: &OpenLog) {
     let mut state = log.state.borrow_mut();
     if !state.writer.is_cached() || state.tail.memory() == 0 {
         return;
@@ -215,7 +215,7 @@ fn drop_cached_runs(log: &Inner) {
 }
 
 /// `flush.ms`, in the modes that do not flush each group.
-fn flush_if_late(log: &Rc<Inner>, now: Instant) {
+fn flush_if_late(log: &Rc<OpenLog>, now: Instant) {
     let is_late = log.state.borrow_mut().writer.tick(now);
     if is_late {
         log.queue();

@@ -19,7 +19,7 @@ use tracing::warn;
 use crate::error::{Action, ReadError, StorageError};
 use crate::home::write_file;
 use crate::load::remove;
-use crate::log::{Inner, Log, LogState, State};
+use crate::log::{Log, LogState, OpenLog, OpenLogState};
 use crate::retention::{date, largest_timestamp};
 use crate::scan::SegmentScan;
 use crate::transactions;
@@ -185,7 +185,7 @@ impl SegmentReader {
         self.read_checked(log).await.inspect_err(|it| log.read_failed(self.scanner.next(), it))
     }
 
-    async fn read_checked(&mut self, log: &Inner) -> Result<Bytes, ReadError> {
+    async fn read_checked(&mut self, log: &OpenLog) -> Result<Bytes, ReadError> {
         let from = self.scanner.position();
         let bytes = self.scanner.file_bytes();
         let (segment, end) = log.state.borrow().sealed_at(self.base)?;
@@ -222,7 +222,7 @@ impl SegmentReader {
     }
 
     /// The file's bytes from the scanner's position on.
-    async fn window(&self, log: &Inner) -> Result<Bytes, ReadError> {
+    async fn window(&self, log: &OpenLog) -> Result<Bytes, ReadError> {
         let position = self.scanner.position();
         let drive = log.log_dir().drive();
         let skip = position as usize % PAGE_BYTES;
@@ -240,7 +240,7 @@ impl SegmentReader {
     }
 }
 
-impl State {
+impl OpenLogState {
     /// An error if `offset` is below the local start.
     pub fn must_have(&self, offset: Offset) -> Result<(), ReadError> {
         let start = self.core.start();
@@ -272,7 +272,7 @@ impl State {
 
 /// The size of a sealed segment without the zeros that an interrupted recovery may have left behind its last offset.
 async fn batch_bytes(
-    log: &Inner,
+    log: &OpenLog,
     segment: &Segment,
     end: Offset,
     near_end: u64,
@@ -290,7 +290,7 @@ async fn batch_bytes(
 }
 
 /// Stores the log's remote part, after extending it to the segment at `base`.
-pub(crate) async fn store_remote_part(log: &Inner, base: Offset) -> Result<(), StorageError> {
+pub(crate) async fn store_remote_part(log: &OpenLog, base: Offset) -> Result<(), StorageError> {
     let _storing = log.tasks.begin(Activity::Tombstones).await;
     write_remote_part(log, base).await?;
     if base > log.state.borrow().decided_end() {
@@ -303,7 +303,7 @@ pub(crate) async fn store_remote_part(log: &Inner, base: Offset) -> Result<(), S
     Ok(())
 }
 
-fn write_remote_part(log: &Inner, base: Offset) -> Boxed<'_, Result<(), StorageError>> {
+fn write_remote_part(log: &OpenLog, base: Offset) -> Boxed<'_, Result<(), StorageError>> {
     Box::pin(async move {
         let part = {
             let state = log.state.borrow();

@@ -1,6 +1,6 @@
 //! Counts the traffic of each log, from which the broker chooses the log's shard. A log without traffic costs nothing.
 
-use crate::log::{Inner, Log};
+use crate::log::{Log, OpenLog};
 use crate::store::Store;
 
 /// The traffic of a log since [`Store::take_traffic`].
@@ -32,7 +32,7 @@ impl Log {
     }
 }
 
-impl Inner {
+impl OpenLog {
     #[inline]
     pub fn count_traffic(&self, more: LogTraffic) {
         let LogTraffic { operations, bytes } = self.traffic.get();

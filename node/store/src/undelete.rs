@@ -23,7 +23,7 @@ use crate::config::LogSpec;
 use crate::dir::{FoundPartition, LogDir, distrust, is_cut_allowed, lock};
 use crate::error::{Action, StorageError};
 use crate::home::{self, Owner};
-use crate::log::{Inner, State};
+use crate::log::{OpenLog, OpenLogState};
 use crate::store::Shard;
 
 /// The kept logs of one topic, by partition, each with the path of its directory.
@@ -153,8 +153,8 @@ impl LogDir {
 
 /// Flushes what counted as replicated. Returns whether the log can be kept, with `free_percent` of its volume free.
 /// It is flushed in any case: if the node ends before the directory is renamed, the next start keeps the log.
-pub(crate) async fn prepare_to_keep(log: &Rc<Inner>, free_percent: i32) -> bool {
-    let is_online = |state: &State| state.writer.is_online();
+pub(crate) async fn prepare_to_keep(log: &Rc<OpenLog>, free_percent: i32) -> bool {
+    let is_online = |state: &OpenLogState| state.writer.is_online();
     log.until(|state| !log.is_suspended() || !is_online(state)).await;
     let end = log.state.borrow().writer.ends().durable();
     if !is_online(&log.state.borrow()) || log.clone().settle(|_| end).await.is_err() {
@@ -166,7 +166,7 @@ pub(crate) async fn prepare_to_keep(log: &Rc<Inner>, free_percent: i32) -> bool 
 }
 
 /// Keeps the directory of this log, which is prepared and closed. Returns whether that has worked.
-pub(crate) async fn keep(log: &Inner) -> bool {
+pub(crate) async fn keep(log: &OpenLog) -> bool {
     let dir = log.log_dir();
     if let Err(error) = dir.keep(&log.topic, log.partition, true).await {
         warn!(log = %log.path().display(), %error, "cannot keep the log of a deleted topic");

@@ -6,7 +6,7 @@ use flowstone_runtime::{Histogram, turn_began};
 use flowstone_types::{Instant, Offset};
 
 use crate::dir::LogDir;
-use crate::log::{Inner, Log};
+use crate::log::{Log, OpenLog};
 use crate::store::Store;
 
 /// The last time that batches of a log waited for a new segment.
@@ -21,9 +21,9 @@ pub(crate) struct LastRoll {
 
 /// The batches of a log wait for a new segment until this is dropped.
 #[must_use]
-pub(crate) struct Rolling<'a>(&'a Inner);
+pub(crate) struct Rolling<'a>(&'a OpenLog);
 
-impl Inner {
+impl OpenLog {
     /// Notes that the next batch waits for a new segment, if it does.
     pub fn note_roll(&self) -> Option<Rolling<'_>> {
         let mut state = self.state.borrow_mut();

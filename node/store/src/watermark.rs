@@ -4,7 +4,7 @@
 
 use flowstone_types::Offset;
 
-use crate::log::{Log, State};
+use crate::log::{Log, OpenLogState};
 
 impl Log {
     /// Notes that everything below `to` is committed, and nothing else. From now on neither retention nor
@@ -32,7 +32,7 @@ impl Log {
     }
 }
 
-impl State {
+impl OpenLogState {
     /// What the next start is told: what is committed or, where nobody tells that, durable.
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark.unwrap_or(self.writer.ends().durable())

@@ -12,10 +12,10 @@ use flowstone_runtime::{CachedWrite, turn_began, write_cached};
 use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError};
-use crate::log::{Inner, LogState, State};
+use crate::log::{LogState, OpenLog, OpenLogState};
 use crate::tail::Unwritten;
 
-impl State {
+impl OpenLogState {
     /// The next write to the segment, if built runs wait for one.
     pub fn next_write(&self) -> Option<Unwritten> {
         let written = self.writer.ends().written();
@@ -30,7 +30,7 @@ impl State {
     }
 }
 
-impl Inner {
+impl OpenLog {
     /// Writes all built runs to their segment.
     pub async fn write(self: &Rc<Self>) -> Result<(), StorageError> {
         let _writing = self.tasks.begin(Activity::Write).await;
@@ -41,7 +41,7 @@ impl Inner {
     /// Waits until everything below `end`, which must be built, is in its segment. Another task may
     /// do the write, because the writes of a busy log follow each other without a pause.
     pub async fn write_up_to(self: &Rc<Self>, end: Offset) -> Result<(), StorageError> {
-        let is_written = |state: &State| state.writer.ends().written() >= end;
+        let is_written = |state: &OpenLogState| state.writer.ends().written() >= end;
         self.until(|state| self.tasks.may_begin(Activity::Write) || is_written(state)).await;
         if is_written(&self.state.borrow()) {
             return Ok(());
@@ -123,7 +123,7 @@ impl Inner {
             return Ok(false);
         }
         let end = self.state.borrow().writer.ends().written();
-        let is_flushed = |state: &State| state.writer.ends().flushed() >= end;
+        let is_flushed = |state: &OpenLogState| state.writer.ends().flushed() >= end;
         self.until(|state| self.tasks.may_begin(Activity::Flush) || is_flushed(state)).await;
         if is_flushed(&self.state.borrow()) {
             return Ok(false);
@@ -135,11 +135,11 @@ impl Inner {
     /// an error, the log waits for space or goes offline.
     pub async fn settle(
         self: Rc<Self>,
-        end: impl Fn(&State) -> Offset,
+        end: impl Fn(&OpenLogState) -> Offset,
     ) -> Result<(), StorageError> {
-        let end = |state: &State| end(state).min(state.writer.ends().appended());
-        let is_built = |state: &State| state.writer.built_end() >= end(state);
-        let is_flushed = |state: &State| state.writer.ends().flushed() >= end(state);
+        let end = |state: &OpenLogState| end(state).min(state.writer.ends().appended());
+        let is_built = |state: &OpenLogState| state.writer.built_end() >= end(state);
+        let is_flushed = |state: &OpenLogState| state.writer.ends().flushed() >= end(state);
         loop {
             // A busy log's synchronous writes follow each other without a pause. They may flush up
             // to `end` before this task gets its turn.

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use flowstone_log::Activity;
 use flowstone_runtime::spawn;
 
-use crate::log::Inner;
+use crate::log::OpenLog;
 use crate::store::Shard;
 
 /// Logs of one log directory that are written back at once.
@@ -25,9 +25,9 @@ const UNWRITTEN_SHARE: usize = 8;
 pub struct WriteBack {
     /// All such logs, the one that has waited longest first. They are written in this order while
     /// memory is short.
-    journaled: RefCell<VecDeque<Rc<Inner>>>,
+    journaled: RefCell<VecDeque<Rc<OpenLog>>>,
     /// The logs that are written even if memory is not short.
-    due: RefCell<VecDeque<Rc<Inner>>>,
+    due: RefCell<VecDeque<Rc<OpenLog>>>,
     running: Cell<usize>,
     /// The bytes by which write-back is ahead of the journal's pace.
     ahead_bytes: Cell<u64>,
@@ -42,7 +42,7 @@ pub struct WriteBackQueues {
 
 impl WriteBack {
     /// Notes that `log` has new batches in the journal.
-    pub fn add(&self, log: &Rc<Inner>, is_due: bool) {
+    pub fn add(&self, log: &Rc<OpenLog>, is_due: bool) {
         let queues = &mut log.state.borrow_mut().write_back;
         if !std::mem::replace(&mut queues.journaled, true) {
             self.journaled.borrow_mut().push_back(log.clone());
@@ -53,7 +53,7 @@ impl WriteBack {
     }
 
     /// Takes `log` out of the queues.
-    pub fn forget(&self, log: &Inner) {
+    pub fn forget(&self, log: &OpenLog) {
         let queues = std::mem::take(&mut log.state.borrow_mut().write_back);
         for (is_in, queue) in [(queues.journaled, &self.journaled), (queues.due, &self.due)] {
             if is_in {
@@ -80,7 +80,7 @@ impl WriteBack {
         self.ahead_bytes.set(started.saturating_sub(allowed));
     }
 
-    fn next(&self, shard: &Shard) -> Option<Rc<Inner>> {
+    fn next(&self, shard: &Shard) -> Option<Rc<OpenLog>> {
         if let Some(log) = self.due.borrow_mut().pop_front() {
             log.state.borrow_mut().write_back.due = false;
             return Some(log);
@@ -95,7 +95,7 @@ impl WriteBack {
 }
 
 /// Starts to write a log's journaled batches to its segment.
-pub fn start(log: &Rc<Inner>) {
+pub fn start(log: &Rc<OpenLog>) {
     let (log, dir) = (log.clone(), log.dir());
     let running = &log.shard.disks[dir].write_back.running;
     running.set(running.get() + 1);

@@ -144,14 +144,14 @@ pub struct Frame {
     /// Bytes of it.
     pub len: usize,
     /// What it brings.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<FrameEntry>,
     /// What it says of partitions.
     pub marks: Vec<(PartitionId, Mark)>,
 }
 
 /// A piece of a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Entry {
+pub struct FrameEntry {
     /// The topic.
     pub topic_id: Uuid,
     /// Its name.
@@ -208,7 +208,7 @@ impl Frame {
     }
 }
 
-fn entry(heads: &[u8], at: &mut usize, frame: &[u8], len: usize) -> Option<Entry> {
+fn entry(heads: &[u8], at: &mut usize, frame: &[u8], len: usize) -> Option<FrameEntry> {
     let head = heads.get(*at..*at + ENTRY_HEAD_BYTES)?;
     let topic_id = Uuid::from_bytes(*head.first_chunk()?);
     let index = i32::from_be_bytes(*head[16..].first_chunk()?);
@@ -227,5 +227,5 @@ fn entry(heads: &[u8], at: &mut usize, frame: &[u8], len: usize) -> Option<Entry
     }
     let is_whole = frame.get(bytes.clone()).is_some_and(|bytes| checksum(bytes) == expected);
     let missing = Missing::Nothing;
-    Some(Entry { topic_id, topic, index, segment, position, bytes, is_whole, end, missing })
+    Some(FrameEntry { topic_id, topic, index, segment, position, bytes, is_whole, end, missing })
 }

@@ -75,9 +75,9 @@ pub struct Watch(WatchRef);
 
 /// The handle of a [`Watch`] that the partition keeps, on its own shard.
 #[derive(Clone)]
-pub struct WatchRef(Arc<Shared>);
+pub struct WatchRef(Arc<SharedWatch>);
 
-struct Shared {
+struct SharedWatch {
     list: Arc<ChangeList>,
     slot: u32,
     at_high_watermark: AtomicBool,
@@ -90,7 +90,7 @@ struct Shared {
 impl Watch {
     /// A watch that adds `slot` to `list`.
     pub fn new(list: &Arc<ChangeList>, slot: u32) -> Self {
-        Self(WatchRef(Arc::new(Shared {
+        Self(WatchRef(Arc::new(SharedWatch {
             list: Arc::clone(list),
             slot,
             at_high_watermark: AtomicBool::new(false),

@@ -105,7 +105,7 @@ impl LastBatch {
 type Outcomes = (Vec<(Position, Outcome)>, LastBatch);
 
 /// One batch on its way to the shard that owns its partition.
-struct Entry {
+struct BatchToAppend {
     position: Position,
     id: PartitionId,
     /// The shard that owns the partition. It is looked up just before the batch is sent, because
@@ -114,7 +114,7 @@ struct Entry {
     batch: Checked,
 }
 
-impl Entry {
+impl BatchToAppend {
     fn is_transactional(&self) -> bool {
         self.batch.header.attributes.is_transactional()
     }
@@ -135,13 +135,13 @@ impl Entry {
 /// cache, and in this way the cache misses overlap.
 fn append_entries(
     owner: &Shard,
-    entries: Drain<'_, Entry>,
+    entries: Drain<'_, BatchToAppend>,
     acking: Acking,
     hanging: &[PartitionId],
     mut appended: impl FnMut(Position, Appending),
 ) {
     let has_several = entries.len() > 1;
-    let look_up = |entry: &Entry| {
+    let look_up = |entry: &BatchToAppend| {
         let partition = owner.replicas.find(entry.id)?;
         if has_several {
             partition.prefetch();
@@ -149,7 +149,7 @@ fn append_entries(
         Some(partition)
     };
     let partitions: Few<_> = entries.as_slice().iter().map(look_up).collect();
-    for (Entry { position, id, batch, .. }, found) in entries.zip(partitions) {
+    for (BatchToAppend { position, id, batch, .. }, found) in entries.zip(partitions) {
         let appending = match found.map_or_else(|| owner.replicas.get(id), Ok) {
             Ok(partition) if hanging.contains(&id) => {
                 partition.note_refusal(&batch.header);
@@ -206,9 +206,9 @@ async fn unverified(
     shard: &Rc<Shard>,
     client: &Client,
     transactional_id: &str,
-    entries: &[Entry],
+    entries: &[BatchToAppend],
 ) -> BTreeMap<Position, Refusal> {
-    let entries: Vec<&Entry> = entries.iter().filter(|it| it.is_transactional()).collect();
+    let entries: Vec<&BatchToAppend> = entries.iter().filter(|it| it.is_transactional()).collect();
     let all = |code: ErrorCode| entries.iter().map(|entry| (entry.position, code.into())).collect();
     let producer = entries[0].producer();
     if transactional_id.is_empty() {
@@ -296,7 +296,7 @@ impl Begun {
         transactional_id: &str,
         topics: Vec<TopicProduceData>,
         refused: Option<Refusal>,
-    ) -> Vec<Entry> {
+    ) -> Vec<BatchToAppend> {
         let Call { shard, client, permissions, .. } = call;
         let count = topics.iter().map(|topic| topic.partition_data.len()).sum();
         let mut entries = Vec::with_capacity(count);
@@ -317,7 +317,7 @@ impl Begun {
                     Ok(id) => match check(shard, client, id, records, &mut slice).await {
                         Ok(batch) => {
                             growth += batch.header.total_len().saturating_sub(received);
-                            entries.push(Entry { position, id, owner: shard.index, batch });
+                            entries.push(BatchToAppend { position, id, owner: shard.index, batch });
                         }
                         Err(refusal) => self.fill(position, &Err(refusal)),
                     },
@@ -340,7 +340,12 @@ impl Begun {
     /// - the leader is comparing its log with tiered storage. Only `acks=0` waits for that;
     /// - too many bytes already wait for the disk;
     /// - the mailbox of the partition's shard is full.
-    async fn submit(&mut self, call: Call<'_>, transactional_id: &str, mut entries: Vec<Entry>) {
+    async fn submit(
+        &mut self,
+        call: Call<'_>,
+        transactional_id: &str,
+        mut entries: Vec<BatchToAppend>,
+    ) {
         let Call { shard, client, .. } = call;
         self.timeline.waited(Stage::Local, Cause::Checks, None);
         if shard.node.status.pause.is_suspected(call.began) {
@@ -353,7 +358,7 @@ impl Begun {
             self.timeline.waited(Stage::Local, Cause::NewLog, None);
             self.until = self.until.max(now().after(COMMIT_TIMEOUT_MIN));
         }
-        if entries.iter().any(Entry::is_transactional) {
+        if entries.iter().any(BatchToAppend::is_transactional) {
             let refused = Box::pin(unverified(shard, client, transactional_id, &entries)).await;
             self.timeline.waited(Stage::Local, Cause::Transaction, None);
             entries.retain(|entry| !refused.contains_key(&entry.position));
@@ -366,7 +371,12 @@ impl Begun {
 
     /// Appends the batches, one owning shard after the other. A partition may move to another shard
     /// during any wait, so the owners are looked up again after each wait.
-    async fn append_all(&mut self, shard: &Rc<Shard>, client: &Client, mut entries: Vec<Entry>) {
+    async fn append_all(
+        &mut self,
+        shard: &Rc<Shard>,
+        client: &Client,
+        mut entries: Vec<BatchToAppend>,
+    ) {
         let mut routed_in = None;
         while !entries.is_empty() {
             if routed_in != Some(shard.owners.generation()) {
@@ -418,7 +428,12 @@ impl Begun {
 
     /// Appends batches whose partitions this shard owns. Refuses those of the partitions in
     /// `hanging`.
-    fn append_here(&mut self, shard: &Shard, entries: Drain<'_, Entry>, hanging: &[PartitionId]) {
+    fn append_here(
+        &mut self,
+        shard: &Shard,
+        entries: Drain<'_, BatchToAppend>,
+        hanging: &[PartitionId],
+    ) {
         self.local.reserve_exact(entries.len());
         append_entries(
             shard,
@@ -438,7 +453,7 @@ impl Begun {
         &mut self,
         shard: &Shard,
         owner: usize,
-        mut entries: Vec<Entry>,
+        mut entries: Vec<BatchToAppend>,
         hanging: Vec<PartitionId>,
     ) {
         let Self { acking, until, .. } = *self;
@@ -494,7 +509,7 @@ impl Begun {
 }
 
 /// Looks up the owner of each batch. The batches of a partition keep their order.
-fn sort_by_owner(shard: &Shard, entries: &mut [Entry]) {
+fn sort_by_owner(shard: &Shard, entries: &mut [BatchToAppend]) {
     for entry in &mut *entries {
         entry.owner = shard.owners.of(entry.id);
     }

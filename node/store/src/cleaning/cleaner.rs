@@ -63,10 +63,10 @@ pub struct CleanerStats {
 
 /// The log cleaner of a node. Clones are the same cleaner; any shard may hold one.
 #[derive(Clone, Debug, Default)]
-pub struct Cleaner(Arc<Mutex<Shared>>);
+pub struct Cleaner(Arc<Mutex<SharedCleaner>>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct SharedCleaner {
     settings: CleanerSettings,
     stats: CleanerStats,
     /// The passes that run, then those that wait. Each shard has at most one for each log directory.
@@ -176,7 +176,7 @@ impl Cleaner {
         self.lock().stats.abandoned += 1;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shared> {
+    fn lock(&self) -> MutexGuard<'_, SharedCleaner> {
         lock(&self.0)
     }
 }

@@ -30,7 +30,7 @@ use tracing::{error, warn};
 
 use crate::error::{Action, ReadError, StorageError};
 use crate::load::remove;
-use crate::log::{Inner, Log, State};
+use crate::log::{Log, OpenLog, OpenLogState};
 use crate::retention::largest_timestamp;
 use crate::store::Store;
 use expiry::Expiry;
@@ -310,7 +310,7 @@ impl Store {
     }
 }
 
-impl State {
+impl OpenLogState {
     fn first_dirty(&self) -> Offset {
         self.cleaning.checkpoint.first_dirty.max(self.core.start())
     }
@@ -333,7 +333,7 @@ impl State {
 }
 
 /// Its compaction configs, if it may be compacted now.
-fn compaction(log: &Inner) -> Option<Compaction> {
+fn compaction(log: &OpenLog) -> Option<Compaction> {
     let state = log.state.borrow();
     let config = state.core.config().compaction?;
     let is_online = state.writer.is_online() && !log.shard.closed.get();
@@ -351,7 +351,7 @@ struct Due {
     only_expires: bool,
 }
 
-fn next_pass(log: &Inner, time: Timestamp) -> Option<Due> {
+fn next_pass(log: &OpenLog, time: Timestamp) -> Option<Due> {
     let config = compaction(log)?;
     let state = log.state.borrow();
     let mut backlog = state.backlog(&config, time);
@@ -364,7 +364,7 @@ fn next_pass(log: &Inner, time: Timestamp) -> Option<Due> {
     (!backlog.spans.is_empty()).then_some(Due { config, backlog, expirable_below, only_expires })
 }
 
-fn advance_expiry(log: &Inner) {
+fn advance_expiry(log: &OpenLog) {
     let metadata_as_of = log.shard.config.cleaner.metadata_as_of();
     let mut state = log.state.borrow_mut();
     let first_dirty = state.first_dirty();
@@ -372,7 +372,7 @@ fn advance_expiry(log: &Inner) {
 }
 
 /// Rolls the active segment if that is due, and reads the timestamps that the compaction lags need.
-async fn prepare_cleaning(log: &Rc<Inner>, time: Timestamp) -> Result<(), Stop> {
+async fn prepare_cleaning(log: &Rc<OpenLog>, time: Timestamp) -> Result<(), Stop> {
     if compaction(log).is_some() && log.state.borrow().core.end() > Offset::ZERO {
         tombstones::store(log).await?;
     }
@@ -412,7 +412,7 @@ async fn prepare_cleaning(log: &Rc<Inner>, time: Timestamp) -> Result<(), Stop> 
 }
 
 /// The time of a segment's first batch; that of its arrival if the batch has none, or a later one.
-async fn first_timestamp(log: &Inner, span: &Span) -> Result<Timestamp, StorageError> {
+async fn first_timestamp(log: &OpenLog, span: &Span) -> Result<Timestamp, StorageError> {
     let base = span.segment.base;
     let created = span.segment.created;
     let file = log.shard.file(log, base, false).await?;
@@ -423,7 +423,7 @@ async fn first_timestamp(log: &Inner, span: &Span) -> Result<Timestamp, StorageE
 }
 
 /// Logs why a pass ended early, and sets the time of the next attempt.
-fn cleaning_stopped(log: &Inner, stop: &Stop) {
+fn cleaning_stopped(log: &OpenLog, stop: &Stop) {
     let path = log.path();
     let path = path.display();
     let error = stop;

@@ -23,12 +23,12 @@ use super::output::{Output, discard};
 use super::{Clock, Due, Stop, advance_expiry, compaction, next_pass, tombstones};
 use crate::error::{Action, ReadError, StorageError};
 use crate::home::write_file;
-use crate::log::{Inner, Log};
+use crate::log::{Log, OpenLog};
 use crate::tasks::Guard;
 
 /// A pass under way.
 pub(crate) struct Pass<'a> {
-    pub log: &'a Rc<Inner>,
+    pub log: &'a Rc<OpenLog>,
     clock: Clock,
     /// What its task runs: a pass, or a repair that swaps segments.
     activity: Activity,
@@ -45,7 +45,7 @@ impl<S> Lent<S> {
 
 /// Gives a log of the log directory `at` a pass, if that is still due when its turn comes. Returns whether the key map was too
 /// small for the dirty records.
-pub(super) async fn run(log: &Rc<Inner>, at: usize, clock: Clock) -> Result<bool, Stop> {
+pub(super) async fn run(log: &Rc<OpenLog>, at: usize, clock: Clock) -> Result<bool, Stop> {
     let is_wanted = || compaction(log).is_some() && log.dir() == at;
     let _permit = log.shard.config.cleaner.permit(is_wanted).await.ok_or(Stop::Outdated)?;
     let time = clock.now();
@@ -73,7 +73,7 @@ pub(super) async fn run(log: &Rc<Inner>, at: usize, clock: Clock) -> Result<bool
 }
 
 /// Notes that a pass begins. Returns the rules and the checkpoint, as they are now.
-fn begin(log: &Inner, due: &Due) -> (Rules, Checkpoint) {
+fn begin(log: &OpenLog, due: &Due) -> (Rules, Checkpoint) {
     let mut state = log.state.borrow_mut();
     // The markers that decide its records are below the high watermark.
     state.cleaning.pass_below = Some(state.high_watermark());
@@ -89,7 +89,7 @@ fn begin(log: &Inner, due: &Due) -> (Rules, Checkpoint) {
 
 impl<'a> Pass<'a> {
     /// For a repair that is running.
-    pub fn of_repair(log: &'a Rc<Inner>) -> Self {
+    pub fn of_repair(log: &'a Rc<OpenLog>) -> Self {
         Self { log, clock: Clock { time: wall_clock(), at: now() }, activity: Activity::Repair }
     }
 

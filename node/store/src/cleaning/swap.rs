@@ -23,7 +23,7 @@ use super::pass::Pass;
 use crate::error::{Action, StorageError};
 use crate::home::{flush_names, segment_files};
 use crate::load::remove;
-use crate::log::Inner;
+use crate::log::OpenLog;
 use crate::retention::retire_file;
 use crate::scan::SegmentScan;
 use crate::truncation::insist;
@@ -85,7 +85,7 @@ impl Pass<'_> {
 }
 
 /// Lets the tail go below `end`.
-fn begin_swap(log: &Inner, end: Offset, mapped: Offset) {
+fn begin_swap(log: &OpenLog, end: Offset, mapped: Offset) {
     let mut state = log.state.borrow_mut();
     state.cleaning.swapped_below = state.cleaning.swapped_below.max(mapped);
     let written = end.min(state.writer.ends().written());
@@ -97,7 +97,7 @@ fn begin_swap(log: &Inner, end: Offset, mapped: Offset) {
 
 /// The steps after the decision. Each is tried until it lacks neither space nor file descriptors.
 async fn finish_swap(
-    log: &Inner,
+    log: &OpenLog,
     old: &[(Offset, FileKind)],
     cleaned: &[Segment],
 ) -> Result<(), StorageError> {

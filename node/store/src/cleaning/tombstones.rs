@@ -12,7 +12,7 @@ use tracing::warn;
 
 use crate::error::{Action, StorageError};
 use crate::home::write_file;
-use crate::log::{Inner, Log};
+use crate::log::{Log, OpenLog};
 use crate::truncation::insist;
 
 /// The state of one log.
@@ -71,7 +71,7 @@ impl Log {
 }
 
 /// Notes that a pass is about to remove tombstones or markers below `offset`.
-pub(super) fn expire_below(log: &Inner, offset: Offset) {
+pub(super) fn expire_below(log: &OpenLog, offset: Offset) {
     if offset > Offset::ZERO {
         let mut state = log.state.borrow_mut();
         // Earlier removals that nobody has noted are in the part that is compacted.
@@ -82,7 +82,7 @@ pub(super) fn expire_below(log: &Inner, offset: Offset) {
 }
 
 /// Writes the file, unless it is current.
-pub(super) async fn store(log: &Inner) -> Result<(), StorageError> {
+pub(super) async fn store(log: &OpenLog) -> Result<(), StorageError> {
     let Tombstones { current, stored } = log.state.borrow().cleaning.tombstones;
     // A write that is under way may have another state.
     if current == stored && !log.tasks.has(Activity::Tombstones) {

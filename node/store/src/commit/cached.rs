@@ -12,7 +12,7 @@ use flowstone_runtime::{CachedWrite, write_cached};
 use super::group::Member;
 use super::{Committer, Lane};
 use crate::error::StorageError;
-use crate::log::Inner;
+use crate::log::OpenLog;
 use crate::tail::Unwritten;
 use crate::tasks::Guard;
 
@@ -73,7 +73,10 @@ impl Committer {
 }
 
 /// Adds the write of the log's built runs to `writes`, if it has any.
-async fn begin(log: &Inner, writes: &mut Vec<CachedWrite>) -> Result<Option<Begun>, StorageError> {
+async fn begin(
+    log: &OpenLog,
+    writes: &mut Vec<CachedWrite>,
+) -> Result<Option<Begun>, StorageError> {
     let writing = log.tasks.begin(Activity::Write).await;
     assert!(log.state.borrow().writer.is_cached(), "a log keeps its mode during a group");
     let Some(Unwritten { extent, parts }) = log.state.borrow().next_write() else {

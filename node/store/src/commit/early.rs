@@ -15,12 +15,12 @@ use flowstone_log::{Activity, space};
 use flowstone_runtime::{PAGE_BYTES, shard_count};
 
 use super::group::Preparation;
-use crate::log::{Inner, State};
+use crate::log::{OpenLog, OpenLogState};
 use crate::tail::Run;
 
-impl Inner {
-    /// The batches that [`Inner::build_early`] would copy.
-    pub(super) fn early_run(&self, state: &State) -> Option<EarlyRun> {
+impl OpenLog {
+    /// The batches that [`OpenLog::build_early`] would copy.
+    pub(super) fn early_run(&self, state: &OpenLogState) -> Option<EarlyRun> {
         let early = state.writer.early_run(self.shard.config.routing.early_batches_max)?;
         let dir = self.log_dir();
         let waiting_bytes_max = (self.shard.config.waiting_bytes_max * shard_count()) as u64;

@@ -15,7 +15,7 @@ use super::{Committer, Lane};
 use crate::error::{Action, StorageError};
 use crate::gather::gather_bounded;
 use crate::journal::Piece;
-use crate::log::{Inner, State};
+use crate::log::{OpenLog, OpenLogState};
 use crate::tail::Run;
 use crate::tasks::Guard;
 use crate::waits::LastRoll;
@@ -62,7 +62,7 @@ impl GroupPart {
 
 /// A log in a group.
 pub(super) struct Member {
-    pub log: Rc<Inner>,
+    pub log: Rc<OpenLog>,
     /// The log's new batches. `None` if only earlier batches may need a write or a flush.
     pub run: Option<Run>,
     /// The log's files that do not exist yet. If any are missing, `run` is only a copy for the
@@ -71,7 +71,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub fn new(log: Rc<Inner>, run: Option<Run>) -> Self {
+    pub fn new(log: Rc<OpenLog>, run: Option<Run>) -> Self {
         if run.is_none() {
             log.state.borrow_mut().writer.resume_if_idle();
         }
@@ -84,7 +84,7 @@ impl Committer {
     /// another group is still running, this reports the batch without waiting for that group. The
     /// report needs a task of its own, because the watcher is the caller, in the middle of an
     /// append.
-    pub fn report_soon(&self, log: &Rc<Inner>, group: &mut GroupPart) {
+    pub fn report_soon(&self, log: &Rc<OpenLog>, group: &mut GroupPart) {
         if self.running_since().is_some() && !std::mem::replace(&mut group.is_report_due, true) {
             let log = log.clone();
             spawn(async move {
@@ -96,7 +96,7 @@ impl Committer {
 
     /// Begins the commits of `logs`, and adds the logs that have batches for this group to
     /// `members`. At the call, `members` has the logs whose preparations have ended.
-    pub(super) fn build(route: Route, logs: &mut Vec<Rc<Inner>>, members: &mut Vec<Member>) {
+    pub(super) fn build(route: Route, logs: &mut Vec<Rc<OpenLog>>, members: &mut Vec<Member>) {
         for Member { log, .. } in &*members {
             let group = &mut log.state.borrow_mut().group;
             assert!(group.guard.is_some(), "a log keeps its commit activity during a preparation");
@@ -160,10 +160,10 @@ impl Committer {
     /// be written to the segment.
     fn leave_to_segment(
         &self,
-        log: Rc<Inner>,
+        log: Rc<OpenLog>,
         bytes: usize,
         missing: Missing,
-    ) -> Option<(Rc<Inner>, usize)> {
+    ) -> Option<(Rc<OpenLog>, usize)> {
         if missing != Missing::Nothing
             && let Some(preparation) = &mut log.state.borrow_mut().group.preparation
         {
@@ -274,7 +274,7 @@ impl Committer {
     }
 
     /// Ends a log's part in a group, or its preparation. `bytes` is the size of that part.
-    pub(super) fn end(&self, log: &Rc<Inner>, route: Route, bytes: usize) {
+    pub(super) fn end(&self, log: &Rc<OpenLog>, route: Route, bytes: usize) {
         let mut state = log.state.borrow_mut();
         assert!(state.group.parts > 0, "each part of a log in a commit ends once");
         state.group.parts -= 1;
@@ -296,7 +296,13 @@ impl Committer {
 
     /// Counts up to `bytes` of the log's bytes in flight as committed. They no longer count against
     /// the disk's limit on waiting bytes (`room.rs`).
-    pub(super) fn count(&self, log: &Rc<Inner>, state: &mut State, route: Route, bytes: usize) {
+    pub(super) fn count(
+        &self,
+        log: &Rc<OpenLog>,
+        state: &mut OpenLogState,
+        route: Route,
+        bytes: usize,
+    ) {
         let room = bytes.min(state.room_in_flight);
         state.room_in_flight -= room;
         log.room(state).give(room);
@@ -319,13 +325,13 @@ impl Committer {
 
 /// A log's part of a group for the segments, after its write.
 struct Written {
-    log: Rc<Inner>,
+    log: Rc<OpenLog>,
     bytes: usize,
     /// Whether the segment was flushed. `None` if nothing was written, or the write failed.
     is_flushed: Option<bool>,
 }
 
-fn begin(log: &Inner, route: Route) {
+fn begin(log: &OpenLog, route: Route) {
     let group = &mut log.state.borrow_mut().group;
     if group.parts == 0 {
         group.guard = Some(log.tasks.try_begin(Activity::Commit).expect("the log may commit"));
@@ -337,7 +343,7 @@ fn begin(log: &Inner, route: Route) {
 
 /// Starts the preparation of a log whose file is not ready, unless one is running. Returns the
 /// batches that the journal takes meanwhile.
-fn begin_preparation(log: &Rc<Inner>, route: Route) -> Option<Member> {
+fn begin_preparation(log: &Rc<OpenLog>, route: Route) -> Option<Member> {
     let early = if route == Route::Journal { log.build_early() } else { None };
     let mut state = log.state.borrow_mut();
     let is_running = state.group.preparation.is_some();
@@ -364,17 +370,17 @@ fn built_bytes(run: &Run, missing: Missing) -> usize {
 }
 
 /// Writes the log's pages to its segment. If that fails, the log waits for space or goes offline.
-async fn write_or_wait(log: Rc<Inner>, bytes: usize, overlaps: bool) -> Written {
+async fn write_or_wait(log: Rc<OpenLog>, bytes: usize, overlaps: bool) -> Written {
     let is_flushed = log.write_through(overlaps).await.inspect_err(|error| log.trouble(error)).ok();
     Written { log, bytes, is_flushed }
 }
 
-fn may_journal(log: &Inner, run: &Run) -> bool {
+fn may_journal(log: &OpenLog, run: &Run) -> bool {
     let state = log.state.borrow();
     state.writer.may_journal(run.first, run.len()) && !state.avoids_journal()
 }
 
 /// Whether earlier batches must be written again, or flushed.
-pub(super) fn is_due(log: &Inner) -> bool {
+pub(super) fn is_due(log: &OpenLog) -> bool {
     log.state.borrow().writer.has_work_left()
 }

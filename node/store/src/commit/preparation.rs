@@ -10,7 +10,7 @@ use flowstone_runtime::local::Semaphore;
 
 use super::group::{Member, is_due};
 use crate::error::StorageError;
-use crate::log::Inner;
+use crate::log::OpenLog;
 use crate::tail::Run;
 
 /// The preparations of one committer.
@@ -32,7 +32,7 @@ impl Preparations {
 }
 
 /// Builds the pages of what waits. If that fails, the log waits for space or goes offline.
-pub(super) async fn prepare(log: Rc<Inner>) {
+pub(super) async fn prepare(log: Rc<OpenLog>) {
     let committer = log.committer().clone();
     let Preparations { new_logs, in_page_cache, other_logs } = &committer.preparations;
     let permits = match &*log.state.borrow() {
@@ -70,7 +70,7 @@ pub(super) async fn prepare(log: Rc<Inner>) {
 }
 
 /// Builds the batches that the journal has got early. Returns a run that it has not got, if that comes first.
-async fn build_behind_early_batches(log: &Rc<Inner>) -> Result<Option<Run>, StorageError> {
+async fn build_behind_early_batches(log: &Rc<OpenLog>) -> Result<Option<Run>, StorageError> {
     let build = async || match log.build().await {
         Err(StorageError::DiskFull(_)) if log.state.borrow().writer.has_early_batches() => {
             Box::pin(log.log_dir().with_reserve(async || log.build().await)).await

@@ -13,7 +13,7 @@ use flowstone_types::{Offset, PartitionId};
 use super::Journal;
 use super::reuse::EMPTY_RETRY;
 use crate::error::StorageError;
-use crate::log::Inner;
+use crate::log::OpenLog;
 
 /// How long a truncation or a move of a log keeps waiting for the journal's files to be emptied,
 /// once a shutdown has begun.
@@ -23,7 +23,7 @@ const ALL: Offset = Offset(i64::MAX);
 
 impl Journal {
     /// Returns once a replay brings nothing of this log back. All that it has journaled is flushed, and it has no commits.
-    pub async fn cut(self: &Rc<Self>, log: &Inner) -> Result<(), StorageError> {
+    pub async fn cut(self: &Rc<Self>, log: &OpenLog) -> Result<(), StorageError> {
         assert!(log.is_suspended(), "a log has no commits during its cut");
         let journaled = log.state.borrow().writer.ends().journaled();
         let flushed = log.state.borrow().writer.ends().flushed();
@@ -34,7 +34,7 @@ impl Journal {
     }
 
     /// Keeps a replay from creating the directory of a closed log again. A deletion frees space, so it goes on if that fails.
-    pub async fn keep_deleted(self: &Rc<Self>, log: &Inner) {
+    pub async fn keep_deleted(self: &Rc<Self>, log: &OpenLog) {
         assert!(log.is_closed(), "a log is closed before its deletion is marked");
         self.mark(log, Mark::Deleted).await;
         if self.books.borrow().would_create(log.id) {
@@ -43,7 +43,7 @@ impl Journal {
     }
 
     /// Writes a mark to each file that needs it. Returns when those writes have ended, also if they have failed.
-    async fn mark(self: &Rc<Self>, log: &Inner, mark: Mark) {
+    async fn mark(self: &Rc<Self>, log: &OpenLog, mark: Mark) {
         self.change(|books| books.mark(log.id, log.partition, mark));
         while self.books.borrow().has_waiting_mark(log.id) {
             self.changed.notified().await;
@@ -51,19 +51,19 @@ impl Journal {
     }
 
     /// Whether a replay may find records of this log.
-    pub fn refers_to(&self, log: &Inner) -> bool {
+    pub fn refers_to(&self, log: &OpenLog) -> bool {
         self.books.borrow().refers_below(log.id, ALL)
     }
 
     /// Notes that a closed log is being deleted.
-    pub fn deleted(&self, log: &Inner) {
+    pub fn deleted(&self, log: &OpenLog) {
         self.books.borrow_mut().note_deleted(log.id, log.partition);
     }
 
     /// Waits until no journal file refers to this log, so that a replay restores nothing of it. No
     /// batch of the log may be on its way to the journal. Logs that wait at the same time share the
     /// work of emptying the files.
-    pub async fn release(self: &Rc<Self>, log: &Inner) -> Result<(), StorageError> {
+    pub async fn release(self: &Rc<Self>, log: &OpenLog) -> Result<(), StorageError> {
         let mut closing = None;
         let is_wanted = || {
             let is_late = log.shard.closed.get()
@@ -77,7 +77,7 @@ impl Journal {
     /// sealed. The log may go on taking batches.
     pub async fn release_below(
         self: &Rc<Self>,
-        log: &Inner,
+        log: &OpenLog,
         end: Offset,
         is_wanted: impl FnMut() -> bool,
     ) -> Result<(), StorageError> {

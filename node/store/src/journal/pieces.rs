@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use flowstone_log::journal::{Entry, FRAME_HEAD_BYTES, Frame, Missing, Next, Walk, frame_len};
+use flowstone_log::journal::{FRAME_HEAD_BYTES, Frame, FrameEntry, Missing, Next, Walk, frame_len};
 use flowstone_runtime::{Buffer, File, OpenOptions};
 use flowstone_types::{Offset, Uuid};
 use tracing::warn;
@@ -52,8 +52,17 @@ pub(crate) async fn index(path: &Path, pieces: &mut Pieces) -> Result<Option<u64
     let contents = walk(&file).await?.end();
     for (frame_at, frame) in contents.frames {
         for entry in frame.entries {
-            let Entry { topic_id, topic, index, segment, position, bytes, is_whole, end, missing } =
-                entry;
+            let FrameEntry {
+                topic_id,
+                topic,
+                index,
+                segment,
+                position,
+                bytes,
+                is_whole,
+                end,
+                missing,
+            } = entry;
             let at = frame_at + bytes.start as u64;
             let len = bytes.len();
             let lost = end.filter(|_| !is_whole);

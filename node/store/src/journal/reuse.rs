@@ -10,7 +10,7 @@ use flowstone_types::PartitionId;
 
 use super::{Journal, begin, passes};
 use crate::keep::keep_of;
-use crate::log::{Inner, LogState};
+use crate::log::{LogState, OpenLog};
 
 /// How long until logs that could not be flushed are tried again.
 pub(super) const EMPTY_RETRY: Duration = Duration::from_secs(1);
@@ -34,15 +34,15 @@ impl Journal {
     /// Copies the batches of offline logs from a journal file to a separate file, which the next
     /// start replays. Otherwise the journal file could never be reused for the other logs. Returns
     /// `false` if that is not possible now.
-    async fn set_aside(&self, at: usize, logs: &[Rc<Inner>]) -> bool {
+    async fn set_aside(&self, at: usize, logs: &[Rc<OpenLog>]) -> bool {
         let is_offline =
-            |log: &Rc<Inner>| matches!(log.state.borrow().writer.status(), LogState::Failed(_));
+            |log: &Rc<OpenLog>| matches!(log.state.borrow().writer.status(), LogState::Failed(_));
         if self.dir.failure().is_some() || !logs.iter().all(is_offline) {
             return false;
         }
         let path = self.files.borrow().get(at).map(|it| it.path.clone());
         let Some(path) = path else { return false }; // The journal is closed.
-        let name = |log: &Rc<Inner>| {
+        let name = |log: &Rc<OpenLog>| {
             let PartitionId { topic, index } = log.partition;
             (log.topic.to_string(), index, topic)
         };

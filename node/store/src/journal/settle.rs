@@ -13,7 +13,7 @@ use flowstone_types::Offset;
 
 use super::Journal;
 use crate::gather::gather;
-use crate::log::{Inner, State};
+use crate::log::{OpenLog, OpenLogState};
 
 /// The most logs of one step, and the bytes from which on it takes no further log.
 const STEP_LOGS_MAX: usize = 16;
@@ -28,7 +28,7 @@ const DUE_SHARE: u64 = 16;
 
 impl Journal {
     /// Has each log flushed up to its offset. Returns the logs for which that has failed.
-    pub(super) async fn settle(&self, logs: Vec<(Rc<Inner>, Offset)>) -> Vec<Rc<Inner>> {
+    pub(super) async fn settle(&self, logs: Vec<(Rc<OpenLog>, Offset)>) -> Vec<Rc<OpenLog>> {
         let settling = self.settling.acquire().await;
         let count = logs.len();
         let appended = self.books.borrow().appended_bytes();
@@ -83,18 +83,18 @@ impl Journal {
     }
 }
 
-fn is_settled(log: &Inner, end: Offset) -> bool {
+fn is_settled(log: &OpenLog, end: Offset) -> bool {
     let state = log.state.borrow();
     state.writer.ends().flushed() >= left_of(end, &state)
 }
 
 /// How much of the records below `end` the log still has in the journal. It may have been truncated meanwhile.
-fn left_of(end: Offset, state: &State) -> Offset {
+fn left_of(end: Offset, state: &OpenLogState) -> Offset {
     end.min(state.writer.ends().journaled())
 }
 
 /// Returns the log if it has failed.
-async fn settle_in_turn(log: Rc<Inner>, end: Offset) -> Option<Rc<Inner>> {
+async fn settle_in_turn(log: Rc<OpenLog>, end: Offset) -> Option<Rc<OpenLog>> {
     if is_settled(&log, end) {
         return None;
     }

@@ -22,7 +22,7 @@ use crate::write_back::WriteBackQueues;
 /// The state of an open log. The fields of a group commit come first, and `repr(C)` keeps them in
 /// neighbouring cache lines.
 #[repr(C)]
-pub(crate) struct State {
+pub(crate) struct OpenLogState {
     /// Decides what is written and flushed next, and which batches are durable.
     pub writer: Writer<StorageError>,
     pub tail: Tail,
@@ -47,7 +47,7 @@ pub(crate) struct State {
     /// Whether the active segment has changed since its state was last stored as for a clean
     /// shutdown.
     pub touched: bool,
-    /// Whether the task of [`super::Inner::flush_in_background`] is running.
+    /// Whether the task of [`super::OpenLog::flush_in_background`] is running.
     pub has_background_task: bool,
     pub truncations: Truncations,
     pub core: Core,
@@ -61,7 +61,7 @@ pub(crate) struct State {
     pub unretired: Vec<Offset>,
 }
 
-impl State {
+impl OpenLogState {
     /// The state of a log that was just opened.
     pub fn opened(core: Core, cursor: Cursor, unstored: Vec<Sealed>, is_stored: bool) -> Self {
         let writer = Writer::new(core.config(), cursor, core.end());

@@ -14,11 +14,11 @@ use super::{begin_move, in_dir, must_be_bound_for};
 use crate::config::{LogSpec, Whereabouts};
 use crate::error::{Action, StorageError};
 use crate::home::{self, Owner};
-use crate::log::Inner;
+use crate::log::OpenLog;
 use crate::store::Shard;
 
 /// Makes an empty future directory in the log directory `to`, on stable storage. Returns its name.
-pub(super) async fn make_future(log: &Inner, to: usize) -> Result<String, StorageError> {
+pub(super) async fn make_future(log: &OpenLog, to: usize) -> Result<String, StorageError> {
     let dir = &log.shard.config.dirs[to];
     let index = log.partition.index;
     let _permit = log.shard.disks[to].opening.acquire().await;
@@ -41,7 +41,7 @@ pub(super) async fn make_future(log: &Inner, to: usize) -> Result<String, Storag
 }
 
 /// Gives up all future directories of this log, except in log directories that are offline.
-pub(super) async fn discard_futures(log: &Inner) -> Result<(), StorageError> {
+pub(super) async fn discard_futures(log: &OpenLog) -> Result<(), StorageError> {
     for (at, name) in log.shard.futures_named(&log.topic, log.partition) {
         let _permit = log.shard.disks[at].deleting.acquire().await;
         in_dir(log, at, log.shard.config.dirs[at].discard(&[&name]).await)?;
@@ -50,7 +50,7 @@ pub(super) async fn discard_futures(log: &Inner) -> Result<(), StorageError> {
 }
 
 /// Starts the move that an earlier run has left, or that was asked for before the log was open.
-pub fn resume_move(log: &Rc<Inner>) {
+pub fn resume_move(log: &Rc<OpenLog>) {
     let shard = &log.shard;
     let index = log.partition.index;
     let wished = shard.take_wish(&log.topic, index);

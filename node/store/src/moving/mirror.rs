@@ -18,7 +18,7 @@ use super::{SWITCH_BYTES_MAX, in_dir, is_bound_for, must_be_bound_for, with_move
 use crate::error::{Action, StorageError};
 use crate::home::{flush_names, segment_files, write_file};
 use crate::load::remove;
-use crate::log::{Inner, State};
+use crate::log::{OpenLog, OpenLogState};
 
 /// Bytes that are read and written at once: the largest pooled buffer.
 const STEP_BYTES: u64 = 1 << 20;
@@ -57,7 +57,7 @@ pub(super) enum Pace {
     AtOnce,
 }
 
-impl State {
+impl OpenLogState {
     /// The segments that the writer has reached, by their bases.
     fn originals(&self) -> BTreeMap<Offset, Original> {
         let cursor = self.writer.cursor();
@@ -98,7 +98,7 @@ impl Mirror {
     }
 
     /// Makes a pass while the log goes on. Returns whether little is left to copy.
-    pub async fn catch_up(&mut self, log: &Inner) -> Result<bool, StorageError> {
+    pub async fn catch_up(&mut self, log: &OpenLog) -> Result<bool, StorageError> {
         log.until(|state| !log.is_suspended() || !is_bound_for(log, state, self.to)).await;
         let first = log.state.borrow().first_base();
         let passed = self.pass(log, Pace::Throttled).await;
@@ -116,7 +116,7 @@ impl Mirror {
     }
 
     /// Whether so little is left to copy that clients may wait for it.
-    pub fn is_near(&self, state: &State) -> bool {
+    pub fn is_near(&self, state: &OpenLogState) -> bool {
         let originals = state.originals();
         let left = originals.iter().map(|(base, it)| it.bytes.saturating_sub(self.copied(*base)));
         !state.outdates_copy() && left.sum::<u64>() <= SWITCH_BYTES_MAX
@@ -127,12 +127,12 @@ impl Mirror {
     }
 
     /// Brings the copy to what the log had on disk at the call. It is on stable storage when this returns.
-    pub async fn pass(&mut self, log: &Inner, pace: Pace) -> Result<(), StorageError> {
+    pub async fn pass(&mut self, log: &OpenLog, pace: Pace) -> Result<(), StorageError> {
         let passed = self.copy_all(log, pace).await;
         in_dir(log, self.to, passed) // All that writes is done there.
     }
 
-    async fn copy_all(&mut self, log: &Inner, pace: Pace) -> Result<(), StorageError> {
+    async fn copy_all(&mut self, log: &OpenLog, pace: Pace) -> Result<(), StorageError> {
         must_be_bound_for(log, self.to)?;
         let originals = log.state.borrow().originals();
         let from = log.path();
@@ -168,7 +168,7 @@ impl Mirror {
     /// Removes the copies of what retention has deleted, and of segments that a truncation may have changed.
     async fn remove_outdated(
         &mut self,
-        log: &Inner,
+        log: &OpenLog,
         originals: &BTreeMap<Offset, Original>,
     ) -> Result<(), StorageError> {
         let truncated = with_move(log, |moving| moving.truncated.take());
@@ -202,7 +202,7 @@ impl Mirror {
     /// Copies what is new in a segment. The segments before it have `before` bytes.
     async fn copy_segment(
         &mut self,
-        log: &Inner,
+        log: &OpenLog,
         base: Offset,
         original: Original,
         before: u64,
@@ -275,7 +275,7 @@ impl Mirror {
     }
 
     /// Returns an error where the move has ended.
-    async fn wait_for_throttle(&self, log: &Inner, pace: Pace) -> Result<(), StorageError> {
+    async fn wait_for_throttle(&self, log: &OpenLog, pace: Pace) -> Result<(), StorageError> {
         let throttle = log.shard.config.move_throttle.as_ref().filter(|_| pace == Pace::Throttled);
         loop {
             must_be_bound_for(log, self.to)?;
@@ -288,7 +288,7 @@ impl Mirror {
 }
 
 /// Counts bytes for the throttle.
-fn count(log: &Inner, bytes: usize) {
+fn count(log: &OpenLog, bytes: usize) {
     if let Some(throttle) = &log.shard.config.move_throttle {
         throttle.record(bytes);
     }

@@ -26,7 +26,7 @@ use tracing::{error, info};
 
 use crate::error::StorageError;
 use crate::hand_over::Departure;
-use crate::log::{Inner, Log, LogState, State};
+use crate::log::{Log, LogState, OpenLog, OpenLogState};
 use crate::store::Store;
 use futures::{discard_futures, make_future};
 use mirror::Mirror;
@@ -89,7 +89,7 @@ pub(crate) struct Moving {
     avoids_journal: bool,
 }
 
-impl State {
+impl OpenLogState {
     /// Notes that the files of a log that moves change from `to` on.
     pub fn outdate_copy(&mut self, to: Offset) {
         if let Some(moving) = &mut self.moving {
@@ -145,7 +145,7 @@ impl Log {
 }
 
 /// Sets where the log is to be, and starts the task that brings it there.
-fn begin_move(log: &Rc<Inner>, to: usize) -> Result<(), MoveError> {
+fn begin_move(log: &Rc<OpenLog>, to: usize) -> Result<(), MoveError> {
     if names::future_dir(&log.topic, log.partition.index, 0).is_none() {
         return Err(MoveError::NameTooLong);
     }
@@ -177,25 +177,25 @@ fn begin_move(log: &Rc<Inner>, to: usize) -> Result<(), MoveError> {
 }
 
 /// The move, for its task.
-fn with_move<T>(log: &Inner, change: impl FnOnce(&mut Moving) -> T) -> T {
+fn with_move<T>(log: &OpenLog, change: impl FnOnce(&mut Moving) -> T) -> T {
     change(log.state.borrow_mut().moving.as_mut().expect("only its task ends a move"))
 }
 
 /// Whether the log is still to move to `to`.
-fn is_bound_for(log: &Inner, state: &State, to: usize) -> bool {
+fn is_bound_for(log: &OpenLog, state: &OpenLogState, to: usize) -> bool {
     let is_wanted = state.moving.as_ref().is_some_and(|moving| moving.to == to);
     is_wanted && state.writer.is_open() && !log.shard.closed.get()
 }
 
 /// The same as an error: [`StorageError::Closed`] ends a move that nobody wants any more.
-fn must_be_bound_for(log: &Inner, to: usize) -> Result<(), StorageError> {
+fn must_be_bound_for(log: &OpenLog, to: usize) -> Result<(), StorageError> {
     if !is_bound_for(log, &log.state.borrow(), to) {
         return Err(StorageError::Closed);
     }
     log.shard.config.dirs[to].failure().map_or(Ok(()), Err)
 }
 
-async fn run_moves(log: &Rc<Inner>) {
+async fn run_moves(log: &Rc<OpenLog>) {
     loop {
         let to = with_move(log, |moving| moving.to);
         let from = log.path();
@@ -233,7 +233,7 @@ async fn run_moves(log: &Rc<Inner>) {
 }
 
 /// Returns `Ok` once the log is in the directory `to`.
-async fn move_once(log: &Rc<Inner>, to: usize) -> Result<(), StorageError> {
+async fn move_once(log: &Rc<OpenLog>, to: usize) -> Result<(), StorageError> {
     discard_futures(log).await?;
     if to == log.dir() {
         return Ok(());
@@ -260,7 +260,7 @@ async fn move_once(log: &Rc<Inner>, to: usize) -> Result<(), StorageError> {
 
 /// Copies what the log has now, and switches if little is left then.
 async fn round(
-    log: &Rc<Inner>,
+    log: &Rc<OpenLog>,
     to: usize,
     name: &str,
     mirror: &mut Mirror,
@@ -278,7 +278,7 @@ async fn round(
 }
 
 /// Waits for the other logs of this shard that move to `to`. One after the other, the first ones give their space back early.
-async fn turn_to_copy(log: &Inner, to: usize) -> Result<Permit, StorageError> {
+async fn turn_to_copy(log: &OpenLog, to: usize) -> Result<Permit, StorageError> {
     must_be_bound_for(log, to)?;
     let mut turn = pin!(log.shard.disks[to].receiving.acquire());
     let mut ended = pin!(log.until(|state| !is_bound_for(log, state, to)));
@@ -290,7 +290,7 @@ async fn turn_to_copy(log: &Inner, to: usize) -> Result<Permit, StorageError> {
 }
 
 /// Takes the log directory `at` offline if this is a write that failed there.
-fn in_dir<T>(log: &Inner, at: usize, result: Result<T, StorageError>) -> Result<T, StorageError> {
+fn in_dir<T>(log: &OpenLog, at: usize, result: Result<T, StorageError>) -> Result<T, StorageError> {
     result.inspect_err(|error| log.shard.fail_dir(at, error))
 }
 

@@ -21,14 +21,14 @@ use super::mirror::{Mirror, Pace};
 use super::{Round, in_dir, must_be_bound_for};
 use crate::dir::Claim;
 use crate::error::{Action, StorageError};
-use crate::log::{Inner, LogState};
+use crate::log::{LogState, OpenLog};
 
 /// How long the log waits for the copy to be ready. Then it goes on where it is, and the switch is tried later.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Switches to the future directory `name` in the log directory `to`, if the copy is near enough.
 pub(super) async fn switch(
-    log: &Rc<Inner>,
+    log: &Rc<OpenLog>,
     to: usize,
     name: &str,
     mirror: &mut Mirror,
@@ -50,7 +50,7 @@ pub(super) async fn switch(
 }
 
 async fn switch_claimed(
-    log: &Rc<Inner>,
+    log: &Rc<OpenLog>,
     to: usize,
     name: &str,
     mirror: &mut Mirror,
@@ -110,7 +110,7 @@ async fn switch_claimed(
 /// Renames both directories. Where it is unknown which names the disks have, the log goes offline: both are the same then,
 /// so the next start may take either.
 async fn change_names(
-    log: &Rc<Inner>,
+    log: &Rc<OpenLog>,
     to: usize,
     name: &str,
     future: &Path,
@@ -152,7 +152,7 @@ async fn change_names(
 }
 
 /// Has the log use its files at `path`. They are flushed, and end with their batches.
-fn go_on_in(log: &Rc<Inner>, to: usize, path: &Path) {
+fn go_on_in(log: &Rc<OpenLog>, to: usize, path: &Path) {
     assert!(
         !log.committer().journal.refers_to(log),
         "a log leaves the journal before it leaves its directory"

@@ -18,13 +18,13 @@ use super::rest::{Rest, gap_before};
 use crate::error::{Action, StorageError};
 use crate::home::{segment_files, write_file};
 use crate::load::remove;
-use crate::log::Inner;
+use crate::log::OpenLog;
 use crate::retention::retire_file;
 
 /// Leaves on disk what is below `to`; returns the base of the segment that goes on there. Another one than
 /// `rest` has begins where `to` was inside of a batch: its name holds the log's end.
 pub(super) async fn cut_to(
-    log: &Rc<Inner>,
+    log: &Rc<OpenLog>,
     rest: &Rest,
     to: Offset,
 ) -> Result<Offset, StorageError> {
@@ -76,7 +76,7 @@ pub(super) async fn cut_to(
 
 /// Leaves on disk an empty log that goes on at `base`. Its `history` counts once the new segment exists, which comes last.
 pub(super) async fn remove_all(
-    log: &Rc<Inner>,
+    log: &Rc<OpenLog>,
     base: Offset,
     log_start: Offset,
     history: Option<&History>,
@@ -126,21 +126,21 @@ pub(super) async fn remove_all(
     make_segment(log, base).await
 }
 
-async fn remove_segment(log: &Inner, base: Offset) -> Result<(), StorageError> {
+async fn remove_segment(log: &OpenLog, base: Offset) -> Result<(), StorageError> {
     log.shard.forget_file(log.id, base);
     remove(&log.path(), &[names::segment_file(base, FileKind::Log)]).await
 }
 
 /// Removes the only segment by way of another name, which the next tick removes. A start after a kill finds that name, and flushes the directory when it
 /// removes it. It does not flush an empty directory, so a later power cut would bring the segment back.
-async fn remove_last_segment(log: &Inner, base: Offset) -> Result<(), StorageError> {
+async fn remove_last_segment(log: &OpenLog, base: Offset) -> Result<(), StorageError> {
     log.shard.forget_file(log.id, base);
     retire_file(log, base, FileKind::Log, now()).await?;
     log.keep_names().await
 }
 
 /// Makes the file of an empty segment, durably.
-async fn make_segment(log: &Inner, base: Offset) -> Result<(), StorageError> {
+async fn make_segment(log: &OpenLog, base: Offset) -> Result<(), StorageError> {
     log.shard.file(log, base, true).await?;
     log.keep_names().await
 }

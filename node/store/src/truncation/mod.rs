@@ -24,7 +24,7 @@ use flowstone_runtime::{sleep, spawn, wall_clock};
 use flowstone_types::{LeaderEpoch, Offset};
 
 use crate::error::StorageError;
-use crate::log::{Inner, Log};
+use crate::log::{Log, OpenLog};
 use crate::tail::Tail;
 use crate::tasks::Guard;
 
@@ -117,7 +117,7 @@ impl Log {
     }
 }
 
-fn begin(log: &Rc<Inner>, aim: Aim) -> impl Future<Output = Result<(), StorageError>> + use<> {
+fn begin(log: &Rc<OpenLog>, aim: Aim) -> impl Future<Output = Result<(), StorageError>> + use<> {
     let (done, ended) = oneshot();
     let ended = async move { ended.await.unwrap_or(Err(StorageError::Closed)) };
     if log.shard.closed.get() {
@@ -138,7 +138,7 @@ fn begin(log: &Rc<Inner>, aim: Aim) -> impl Future<Output = Result<(), StorageEr
     ended
 }
 
-async fn perform_all(log: Rc<Inner>, suspended: impl Future<Output = Guard>) {
+async fn perform_all(log: Rc<OpenLog>, suspended: impl Future<Output = Guard>) {
     let suspended = suspended.await;
     let next = || log.state.borrow_mut().truncations.asked.pop_front();
     while let Some((aim, done)) = next() {
@@ -158,7 +158,7 @@ async fn perform_all(log: Rc<Inner>, suspended: impl Future<Output = Guard>) {
     log.resume();
 }
 
-async fn perform(log: &Rc<Inner>, aim: Aim) -> Result<(), StorageError> {
+async fn perform(log: &Rc<OpenLog>, aim: Aim) -> Result<(), StorageError> {
     let (start, first, end) = {
         let mut state = log.state.borrow_mut();
         state.must_be_open()?;
@@ -199,7 +199,7 @@ async fn perform(log: &Rc<Inner>, aim: Aim) -> Result<(), StorageError> {
 
 /// Drops what waits for its write from the batch that holds `to` on, and brings the rest to its segments. Returns
 /// when nobody else works on the log, and a replay of the journal brings nothing of it.
-async fn take_alone(log: &Rc<Inner>, to: Offset) -> Result<Guard, StorageError> {
+async fn take_alone(log: &Rc<OpenLog>, to: Offset) -> Result<Guard, StorageError> {
     log.state.borrow_mut().outdate_copy(to);
     drop_waiting(log, to);
     insist(log, async || log.bring_to_stable_storage().await).await?;
@@ -219,7 +219,7 @@ async fn take_alone(log: &Rc<Inner>, to: Offset) -> Result<Guard, StorageError> 
     Ok(exclusive)
 }
 
-fn drop_waiting(log: &Inner, to: Offset) {
+fn drop_waiting(log: &OpenLog, to: Offset) {
     let mut state = log.state.borrow_mut();
     let dropped = state.writer.drop_queued(to);
     let dropped = dropped.min(state.room_waiting); // On a full disk they are in no room.
@@ -229,7 +229,7 @@ fn drop_waiting(log: &Inner, to: Offset) {
 
 /// Does a step until it lacks nothing that may come back, or until the store shuts down. It may use the reserve.
 pub async fn insist<T>(
-    log: &Inner,
+    log: &OpenLog,
     step: impl AsyncFn() -> Result<T, StorageError>,
 ) -> Result<T, StorageError> {
     let mut is_told = false;
@@ -248,7 +248,7 @@ pub async fn insist<T>(
 }
 
 /// Ends the log at `to`.
-async fn end_at(log: &Rc<Inner>, to: Offset) -> Result<(), StorageError> {
+async fn end_at(log: &Rc<OpenLog>, to: Offset) -> Result<(), StorageError> {
     assert!(log.tasks.has(Activity::Exclusive), "no other task uses the files of a truncation");
     let rest = insist(log, async || rest::find(log, to).await).await?;
     if rest.end < to && rest.end <= log.state.borrow().core.start() {
@@ -288,7 +288,7 @@ async fn end_at(log: &Rc<Inner>, to: Offset) -> Result<(), StorageError> {
 }
 
 async fn begin_anew(
-    log: &Rc<Inner>,
+    log: &Rc<OpenLog>,
     base: Offset,
     log_start: Offset,
     history: Option<Box<History>>,

@@ -10,7 +10,7 @@ use flowstone_types::{Offset, Timestamp};
 
 use crate::error::StorageError;
 use crate::home::segment_files;
-use crate::log::Inner;
+use crate::log::OpenLog;
 use crate::producers::Files;
 use crate::scan::SegmentScan;
 use crate::transactions;
@@ -34,7 +34,7 @@ struct Known {
     first: Option<Timestamp>,
 }
 
-pub(super) async fn find(log: &Rc<Inner>, to: Offset) -> Result<Rest, StorageError> {
+pub(super) async fn find(log: &Rc<OpenLog>, to: Offset) -> Result<Rest, StorageError> {
     let (base, bytes, is_made) = {
         let state = log.state.borrow();
         let located = state.core.locate(to);
@@ -51,7 +51,7 @@ pub(super) async fn find(log: &Rc<Inner>, to: Offset) -> Result<Rest, StorageErr
 }
 
 /// Where the gap begins, if `offset` is in one between two segments. A segment that cannot be read counts as having no gap.
-pub(super) async fn gap_before(log: &Rc<Inner>, offset: Offset) -> Option<Offset> {
+pub(super) async fn gap_before(log: &Rc<OpenLog>, offset: Offset) -> Option<Offset> {
     let located = log.state.borrow().core.locate(offset);
     if located.next.is_none() || located.base >= offset {
         return None;
@@ -62,7 +62,7 @@ pub(super) async fn gap_before(log: &Rc<Inner>, offset: Offset) -> Option<Offset
 
 /// The batches below `to` of the segment with this base offset and size, and the offset after the last of them.
 async fn below(
-    log: &Rc<Inner>,
+    log: &Rc<OpenLog>,
     base: Offset,
     bytes: u64,
     to: Offset,
@@ -95,7 +95,7 @@ async fn below(
 }
 
 async fn scan(
-    log: &Inner,
+    log: &OpenLog,
     base: Offset,
     bytes: u64,
     from: u64,
@@ -108,7 +108,7 @@ async fn scan(
 /// Adds the batches below `to` that `segment` lacks; returns the offset after the last of them. `None` where
 /// something else is there.
 async fn fill(
-    log: &Inner,
+    log: &OpenLog,
     segment: &mut Active,
     bytes: u64,
     to: Offset,
@@ -128,7 +128,7 @@ async fn fill(
     Ok((scan.ended().1 == bytes).then_some(end))
 }
 
-async fn known(log: &Rc<Inner>, base: Offset, bytes: u64) -> Result<Known, StorageError> {
+async fn known(log: &Rc<OpenLog>, base: Offset, bytes: u64) -> Result<Known, StorageError> {
     let (next, has_aborted) = {
         let state = log.state.borrow();
         let active = state.core.active();
@@ -159,7 +159,7 @@ async fn known(log: &Rc<Inner>, base: Offset, bytes: u64) -> Result<Known, Stora
 }
 
 /// Producer state as the files have it at `at`.
-pub(crate) async fn producers_at(log: &Inner, at: Offset) -> Result<ProducerState, StorageError> {
+pub(crate) async fn producers_at(log: &OpenLog, at: Offset) -> Result<ProducerState, StorageError> {
     let files = segment_files(&log.path()).await?.into_iter();
     let mut snapshots: Vec<Offset> =
         files.filter(|(_, kind)| *kind == FileKind::Snapshot).map(|(at, _)| at).collect();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::*;
-use flowstone_log::journal::{Entry, FRAME_ALIGN_BYTES, Frame, checksum};
+use flowstone_log::journal::{FRAME_ALIGN_BYTES, Frame, FrameEntry, checksum};
 use flowstone_log::names;
 use flowstone_runtime::sim::{Control, DiskFaults, DiskOperation, MachineId, World};
 use flowstone_runtime::{File, OpenOptions, fs, now, sleep, wall_clock};
@@ -656,7 +656,7 @@ fn what_a_full_disk_refused_does_not_become_durable_with_what_is_behind_it() {
 
 /// What a frame brings, as builds before the second version of the format wrote it: whole pages.
 fn first_version(frame: &Frame, bytes: &[u8], number: u64) -> Vec<u8> {
-    let entry_bytes = |entry: &Entry| 46 + entry.topic.len();
+    let entry_bytes = |entry: &FrameEntry| 46 + entry.topic.len();
     let mut at = 36 + frame.entries.iter().map(entry_bytes).sum::<usize>();
     let mut heads = Vec::new();
     let mut batches = Vec::new();

@@ -5,7 +5,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use flowstone_types::{Offset, Uuid};
 
-use super::{Entry, Frame, Missing, Stamp, checksum};
+use super::{Frame, FrameEntry, Missing, Stamp, checksum};
 
 pub(super) const MAGIC: [u8; 8] = *b"FSJRNL\0\x01";
 /// Magic, checksum, length, generation, number, count of entries.
@@ -31,7 +31,7 @@ pub(super) fn parse(frame: &[u8]) -> Option<Frame> {
     Some(Frame { stamp, len: frame.len(), entries, marks: Vec::new() })
 }
 
-fn entry(frame: &[u8], at: &mut usize) -> Option<Entry> {
+fn entry(frame: &[u8], at: &mut usize) -> Option<FrameEntry> {
     let head = frame.get(*at..*at + ENTRY_HEAD_BYTES)?;
     let topic_id = Uuid::from_bytes(*head.first_chunk()?);
     let index = i32::from_be_bytes(*head[16..].first_chunk()?);
@@ -48,5 +48,5 @@ fn entry(frame: &[u8], at: &mut usize) -> Option<Entry> {
     let is_whole = true;
     let end = None;
     let missing = Missing::Nothing;
-    Some(Entry { topic_id, topic, index, segment, position, bytes, is_whole, end, missing })
+    Some(FrameEntry { topic_id, topic, index, segment, position, bytes, is_whole, end, missing })
 }

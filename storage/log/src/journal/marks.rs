@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use flowstone_types::{PartitionId, Uuid};
 
-use super::{Entry, FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, Frame, Stamp, seal_frame};
+use super::{FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, Frame, FrameEntry, Stamp, seal_frame};
 
 pub(super) const MAGIC: [u8; 8] = *b"FSJRNL\0\x03";
 /// Bytes of a mark: topic id, partition, kind.
@@ -88,7 +88,7 @@ pub fn mark_frame(stamp: Stamp, marks: &[(PartitionId, Mark)]) -> Vec<u8> {
 pub(super) fn apply(frames: &mut [(u64, Frame)]) {
     // Of each partition, the strongest mark in the later frames.
     let mut later = BTreeMap::new();
-    let partition = |entry: &Entry| PartitionId { topic: entry.topic_id, index: entry.index };
+    let partition = |entry: &FrameEntry| PartitionId { topic: entry.topic_id, index: entry.index };
     for (_, Frame { entries, marks, .. }) in frames.iter_mut().rev() {
         entries.retain(|entry| later.get(&partition(entry)) != Some(&Mark::Cut));
         let own: BTreeMap<PartitionId, Mark> = marks.iter().copied().collect();

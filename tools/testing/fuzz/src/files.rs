@@ -143,7 +143,7 @@ pub(crate) fn journal(data: &[u8]) {
     let Some(frame) = Frame::parse(&bytes) else { return };
     let length = length.expect("what parses has a length");
     assert!(frame.entries.iter().all(|entry| entry.bytes.end <= length));
-    fn place(entry: &flowstone_log::journal::Entry) -> Place<'_> {
+    fn place(entry: &flowstone_log::journal::FrameEntry) -> Place<'_> {
         let topic_id = entry.topic_id;
         let topic = entry.topic.as_str();
         let index = entry.index;

@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 use flowstone_types::Uuid;
 
 use super::*;
-use crate::journal::{Entry, Frame, Missing, Next, Walk};
+use crate::journal::{Frame, FrameEntry, Missing, Next, Walk};
 use crate::writer::Ends;
 
 /// The logs of each append.
@@ -77,7 +77,7 @@ fn partition(log: u64) -> PartitionId {
     PartitionId { topic: Uuid(1), index: log as i32 }
 }
 
-fn frame(stamp: Stamp, entries: Vec<Entry>, marks: Vec<(PartitionId, Mark)>) -> Frame {
+fn frame(stamp: Stamp, entries: Vec<FrameEntry>, marks: Vec<(PartitionId, Mark)>) -> Frame {
     Frame { stamp, len: PAGE as usize, entries, marks }
 }
 
@@ -183,8 +183,8 @@ impl World {
     }
 
     /// Its position has the number of the append.
-    fn entry(&self, group: usize, id: u64) -> Entry {
-        Entry {
+    fn entry(&self, group: usize, id: u64) -> FrameEntry {
+        FrameEntry {
             topic_id: Uuid(1),
             topic: String::new(),
             index: id as i32,
@@ -352,7 +352,7 @@ impl Log {
 }
 
 /// The entries that a replay takes from one file.
-fn replay(disk: &BTreeMap<(usize, u64), &Frame>, file: usize) -> Vec<Entry> {
+fn replay(disk: &BTreeMap<(usize, u64), &Frame>, file: usize) -> Vec<FrameEntry> {
     let read = |position: u64| disk.get(&(file, position)).map(|frame| (*frame).clone());
     let mut walk = Walk::default();
     loop {

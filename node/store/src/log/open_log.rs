@@ -11,7 +11,7 @@ use flowstone_log::{Activity, FileKind, names};
 use flowstone_runtime::local::Semaphore;
 use flowstone_types::{Offset, PartitionId};
 
-use super::{LogState, State, Watcher};
+use super::{LogState, OpenLogState, Watcher};
 use crate::commit::Committer;
 use crate::dir::LogDir;
 use crate::disk::Disk;
@@ -23,7 +23,7 @@ use crate::tail::copy_if_commit_is_slow;
 use crate::tasks::Tasks;
 use crate::traffic::LogTraffic;
 
-pub(crate) struct Inner {
+pub(crate) struct OpenLog {
     pub id: u64,
     pub shard: Rc<Shard>,
     /// The index of the log directory, and the partition's directory in it. A move changes both,
@@ -36,7 +36,7 @@ pub(crate) struct Inner {
     pub topic: Arc<str>,
     pub partition: PartitionId,
     pub watcher: Rc<dyn Watcher>,
-    pub state: RefCell<State>,
+    pub state: RefCell<OpenLogState>,
     pub tasks: Rc<Tasks>,
     /// Held by the task that rebuilds an index of this log.
     pub indexing: Semaphore,
@@ -49,7 +49,7 @@ pub(crate) struct Inner {
     pub traffic: Cell<LogTraffic>,
 }
 
-impl Inner {
+impl OpenLog {
     /// The index of the log's log directory.
     pub const fn dir(&self) -> usize {
         self.dir.get()
@@ -71,7 +71,7 @@ impl Inner {
     }
 
     /// Waits until `reached` is true of the log's state: see [`Tasks::until`].
-    pub async fn until(&self, reached: impl Fn(&State) -> bool) {
+    pub async fn until(&self, reached: impl Fn(&OpenLogState) -> bool) {
         self.tasks.until(|| reached(&self.state.borrow())).await;
     }
 
@@ -96,7 +96,7 @@ impl Inner {
     }
 
     /// Makes the committer try again later, if the log waits for disk space.
-    pub fn retry_if_full(self: &Rc<Self>, state: &mut State) {
+    pub fn retry_if_full(self: &Rc<Self>, state: &mut OpenLogState) {
         if matches!(state.writer.status(), LogState::Full)
             && !std::mem::replace(&mut state.group.is_queued, true)
         {
@@ -119,7 +119,7 @@ impl Inner {
     }
 
     /// Queues a batch, whose offsets are assigned, for the next group.
-    pub fn enqueue(&self, state: &mut State, mut batch: QueuedBatch) {
+    pub fn enqueue(&self, state: &mut OpenLogState, mut batch: QueuedBatch) {
         assert!(!state.truncations.is_cutting(), "a log takes no batch during a truncation");
         self.count_traffic(LogTraffic { operations: 1, bytes: batch.bytes.len() as u64 });
         state.room_waiting += batch.bytes.len();
@@ -131,13 +131,13 @@ impl Inner {
 
     /// The limit on waiting bytes in which this log counts. Logs in the page cache have their own,
     /// so that flushed logs on a stalled drive do not stop them.
-    pub fn room(&self, state: &State) -> &Room {
+    pub fn room(&self, state: &OpenLogState) -> &Room {
         let disk = self.disk();
         if state.writer.is_cached() { &disk.cached_room } else { &disk.room }
     }
 
     /// Takes all of the log's bytes out of that limit, so that they do not block other logs.
-    pub fn release_room(&self, state: &mut State) {
+    pub fn release_room(&self, state: &mut OpenLogState) {
         let waiting = std::mem::take(&mut state.room_waiting);
         let in_flight = std::mem::take(&mut state.room_in_flight);
         self.room(state).give(waiting + in_flight);
