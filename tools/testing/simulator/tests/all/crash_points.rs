@@ -34,6 +34,6 @@ fn the_seed_that_found_something_loses_nothing() {
 /// The journal has the mark of a deleted topic, and batches of other topics whose directories are not durable yet.
 #[test]
 fn a_deletion_beside_new_topics_loses_nothing() {
-    let stats = play(923_964_627, 100);
+    let stats = play(923_964_627, 130);
     assert!(stats.points >= 80, "{stats:?}");
 }
