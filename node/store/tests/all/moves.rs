@@ -127,7 +127,7 @@ async fn copies() -> Vec<String> {
     let mut copies = Vec::new();
     for path in PATHS {
         for entry in fs::read_dir(Path::new(path)).await.unwrap() {
-            if entry.is_dir && !entry.name.ends_with("-delete") {
+            if entry.name.starts_with("topic-0") && !entry.name.ends_with("-delete") {
                 let suffix = if entry.name == "topic-0" { "" } else { &entry.name[40..] };
                 copies.push(format!("{path}{suffix}"));
             }
