@@ -160,6 +160,17 @@ impl Selection {
             brokers = vec![id];
         }
         let mut found = Found::default();
+        if self.broker.is_none() {
+            let fenced = |id| {
+                anyhow!(
+                    "broker {id} is fenced, and was not asked. If it still runs, it keeps its connections"
+                )
+            };
+            match cluster.fenced_brokers() {
+                Ok(ids) => found.failures.extend(ids.into_iter().map(fenced)),
+                Err(failure) => found.failures.push(failure.into()),
+            }
+        }
         for broker in brokers {
             let added =
                 call(cluster, broker).map_err(Into::into).and_then(|it| found.add(broker, it));

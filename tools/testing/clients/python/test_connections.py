@@ -1,5 +1,6 @@
 """`flowstone connections`, and the connections that end with their credential. Apache Kafka has neither."""
 
+import json
 import resource
 import subprocess
 import time
@@ -197,6 +198,17 @@ def test_no_connection_between_nodes_is_ended(new_site):
         ended = flowstone.changes("connections end --address 127.0.0.1 --yes")
         assert {row["client_id"] for row in ended} - {"flowstone-cli"} == {"raw"}
         assert client.closes_within(HANG_SECONDS)
+
+
+def test_a_fenced_broker_is_named_and_the_others_are_asked(new_site):
+    site = new_site(["broker,controller", "broker"], {})
+    flowstone = Command(site.hosts[1].bootstrap, *PATIENT)
+    until(lambda: sum(not row["fenced"] for row in flowstone("cluster brokers")) == 2)
+    site.hosts[2].stop()
+    until(lambda: any(row["fenced"] for row in flowstone("cluster brokers")))
+    done = flowstone.run("connections list --json")
+    assert (done.returncode, "broker 2 is fenced, and was not asked" in done.stderr) == (1, True)
+    assert {row["broker"] for row in json.loads(done.stdout)} == {1}
 
 
 @pytest.mark.timing
