@@ -2,13 +2,12 @@
 //!
 //! Describe on the topic is enough, because a search by time reveals the same timestamps.
 
-use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
-use flowstone_batch::{BatchHeader, Codec, Limits, Record, records};
+use flowstone_log::windows::headers;
 use flowstone_replicas::partition::Partition;
-use flowstone_runtime::{deadline, offload};
+use flowstone_runtime::deadline;
 use flowstone_shard::shard::Shard;
-use flowstone_types::{Instant, Offset, Uuid};
+use flowstone_types::{Instant, Offset, Timestamp, Uuid};
 use flowstone_wire::lag::{NEXT_RECORDS_MAX, NextRecord, NextRecords};
 use flowstone_wire::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use std::collections::BTreeMap;
@@ -19,6 +18,8 @@ use std::rc::Rc;
 const READS_AT_ONCE: usize = 16;
 /// The markers and empty batches that are passed in search of a record.
 const BATCHES_MAX: usize = 16;
+/// No record has an earlier timestamp.
+const ANY_TIME: Timestamp = Timestamp(i64::MIN);
 
 /// The offsets that a request asks for, by the positions of the topic and of the partition in the request.
 pub struct Asked(BTreeMap<(usize, usize), NextRecords>);
@@ -83,23 +84,13 @@ async fn next_record(partition: Rc<Partition>, from: Offset) -> Result<NextRecor
             return Ok(NextRecord { offset: end.0, ..unknown });
         }
         let read = log.read(at, end, 1, true).await?;
-        let next = read.next;
-        if let Some((offset, timestamp)) = first_record(read.joined(), at).await {
-            return Ok(NextRecord { offset, timestamp, ..unknown });
+        let is_marker = headers(&read.parts).any(|(_, header)| header.attributes.is_control());
+        if !is_marker
+            && let Some((offset, timestamp, _)) = log.record_at(&read.parts, ANY_TIME, at).await?
+        {
+            return Ok(NextRecord { offset: offset.0, timestamp: timestamp.0, ..unknown });
         }
-        at = next;
+        at = read.next;
     }
     Ok(unknown)
-}
-
-/// The offset and the timestamp of a batch's first record from `from` on. `None` for a marker.
-async fn first_record(batch: Bytes, from: Offset) -> Option<(i64, i64)> {
-    let header = BatchHeader::parse(&batch).ok().filter(|it| !it.attributes.is_control())?;
-    let find = move || {
-        let mut all = records(&batch, &Limits::default()).ok()?.map_while(Result::ok);
-        let Record { offset, timestamp, .. } = all.find(|it| it.offset >= from)?;
-        Some((offset.0, timestamp.0))
-    };
-    // A compressed batch may inflate to gigabytes, which must not hold up the shard.
-    if header.attributes.codec() == Ok(Codec::None) { find() } else { offload(find).await }
 }
