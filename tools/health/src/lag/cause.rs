@@ -51,6 +51,7 @@ impl Cause {
             names(waiting.iter().copied().filter(|partition| is_it(partition)))
         };
         let has_waiting = !waiting.is_empty();
+        let may_wait = has_waiting || group.awaits_first_assignment();
         let is_settled = group.member_count() > Some(0) && !group.is_rebalancing();
         let deleted = partitions.iter().map(Progress::deleted_unread).fold(0, i64::saturating_add);
         let quota = waiting.iter().find_map(|partition| {
@@ -62,7 +63,7 @@ impl Cause {
             names(partitions.iter().filter(|it| it.beyond_end() > 0)).map(Self::BeyondEnd),
             (deleted > 0).then_some(Self::DeletedUnread(deleted)),
             (has_waiting && group.member_count() == Some(0)).then_some(Self::NoMember),
-            (has_waiting && group.is_rebalancing()).then_some(Self::Rebalance),
+            (may_wait && group.is_rebalancing()).then_some(Self::Rebalance),
             quota,
             waiting_where(Progress::is_at_open_transaction).map(Self::OpenTransaction),
             waiting_where(is_stuck).map(Self::Stuck),

@@ -37,6 +37,8 @@ pub struct Group {
     pub members: Option<Vec<Member>>,
     /// By topic and index. `None` if the coordinator has not told the offsets.
     pub partitions: Option<Vec<Progress>>,
+    /// Whether its members also read topics that this client may not describe.
+    pub has_hidden_topics: bool,
 }
 
 /// A member of a group.
@@ -148,13 +150,21 @@ impl Group {
             let unknown = Amount::Unknown;
             return Lag { records: unknown, seconds: unknown, causes: vec![], is_behind: false };
         };
-        let records = Amount::total(all.iter().map(Progress::records), i64::saturating_add);
-        let seconds = Amount::total(all.iter().map(Progress::seconds), i64::max);
+        let unseen =
+            (self.has_hidden_topics || self.awaits_first_assignment()).then_some(Amount::Unknown);
+        let records =
+            Amount::total(all.iter().map(Progress::records).chain(unseen), i64::saturating_add);
+        let seconds = Amount::total(all.iter().map(Progress::seconds).chain(unseen), i64::max);
         let causes = Cause::all_of(self);
         let is_behind = records.value() > Some(RECORDS_MAX)
             || causes.iter().any(Cause::is_grave)
             || all.iter().any(Progress::is_overdue);
         Lag { records, seconds, causes, is_behind }
+    }
+
+    /// Whether its consumers have neither a commit nor a partition yet, so their topics are not known.
+    fn awaits_first_assignment(&self) -> bool {
+        self.protocol_type == "consumer" && self.is_rebalancing() && self.progress().is_empty()
     }
 
     fn is_rebalancing(&self) -> bool {

@@ -62,6 +62,24 @@ fn a_partition_without_a_commit_counts_from_its_start() {
 }
 
 #[test]
+fn the_lag_in_hidden_topics_is_unknown() {
+    let hidden = |partitions: &[Progress]| Group { has_hidden_topics: true, ..group(partitions) };
+    check(&hidden(&[]), Unknown, "", false);
+    check(&hidden(&[at(0, Some(990))]), AtLeast(10), "", false);
+}
+
+#[test]
+fn consumers_without_a_first_assignment_have_no_lag_of_0() {
+    let joining = |protocol_type: &str| Group {
+        state: "PreparingRebalance".to_owned(),
+        protocol_type: protocol_type.to_owned(),
+        ..group(&[])
+    };
+    check(&joining("consumer"), Unknown, "rebalance", false);
+    check(&joining("connect"), Exactly(0), "", false);
+}
+
+#[test]
 fn deleted_records_are_no_lag() {
     check(&group(&[at(0, Some(30))]), Exactly(900), "70 records deleted unread", true);
 }

@@ -37,7 +37,9 @@ pub fn add_partitions(
     for group in groups.iter_mut() {
         // The assignment of a classic group also names the topics that this client may not describe.
         for member in group.members.iter_mut().flatten() {
+            let assigned = member.partitions.len();
             member.partitions.retain(|(name, _)| topics.contains_key(name));
+            group.has_hidden_topics |= topic.is_none() && member.partitions.len() < assigned;
         }
         group.partitions = commits.remove(&group.name).map(|mut committed| {
             committed.retain(|it| topics.contains_key(&it.topic));
@@ -46,7 +48,10 @@ pub fn add_partitions(
             all
         });
     }
-    groups.retain(|group| topic.is_none() || !group.progress().is_empty());
+    // A group whose offsets are not known may read the topic.
+    groups.retain(|group| {
+        topic.is_none() || group.partitions.as_ref().is_none_or(|it| !it.is_empty())
+    });
     Ok(())
 }
 
