@@ -6,7 +6,8 @@
 //! A partition may also rest behind the records that it has just sent. A consumer's partition does
 //! so once the next request names their end. A follower that acknowledges responses names nothing:
 //! its position moves with each response, and its durable end with each acknowledgement. The high
-//! watermark of those records goes with the next records, or with [`Places::take_late`].
+//! watermark of those records goes with the next records, or with [`Places::take_late`]. If it has
+//! not moved by then, the partition rests until it does.
 //!
 //! Invariants: a partition that rests has a watch at its replica, or that watch has reported a change.
 //! An acknowledgement counts only for records that were sent since a request last named their partition.
@@ -21,7 +22,7 @@ use flowstone_partition::Isolation;
 use flowstone_types::{Instant, NodeId, PartitionId};
 use std::sync::Arc;
 
-/// The resting partitions of which the follower has records above the high watermark that it knows.
+/// The partitions whose high watermarks the follower must learn soon, also without further records.
 #[derive(Default)]
 struct LateHighWatermarks {
     slots: Vec<u32>,
@@ -235,8 +236,9 @@ impl<K> Places<K> {
     pub fn rest_unchanged(&mut self, mut resting: impl Iterator<Item = Option<Said>>) {
         self.due.retain(|slot| {
             let place = self.slots[*slot as usize].as_mut().expect("what is due exists");
-            place.is_due = resting.next().flatten().is_none_or(|said| place.said != Some(said));
-            if self.is_acknowledged && !place.is_due {
+            let said = resting.next().flatten();
+            place.is_due = said.is_none() || said != place.said;
+            if self.is_acknowledged && said.is_some() && place.is_due {
                 self.late.note(place, *slot);
             }
             place.is_due
@@ -277,6 +279,9 @@ impl<K> Places<K> {
                     // partition again after the first batch of an earlier epoch.
                     place.wanted.last_fetched_epoch = -1;
                     place.is_due = !rests;
+                    if rests {
+                        self.late.note(place, *slot);
+                    }
                 }
                 Outcome::LeftOut => first = first.or(Some(kept)),
                 // A follower that is refused does not count as fetching.
@@ -287,9 +292,6 @@ impl<K> Places<K> {
             }
             if self.is_acknowledged {
                 place.note_high_watermark();
-                if !place.is_due {
-                    self.late.note(place, *slot);
-                }
             }
             kept += usize::from(place.is_due);
             place.is_due

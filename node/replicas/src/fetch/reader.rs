@@ -135,9 +135,19 @@ impl Reader {
         if let Self::Follower { node, .. } = self {
             partition.watch_log_end(*node, watch);
         }
-        if !self.is_follower() || wanted.high_watermark != i64::MAX {
+        if self.awaits_high_watermark(partition, wanted) {
             partition.watch_high_watermark(watch);
         }
+    }
+
+    /// A follower that acknowledges responses awaits a high watermark if no further records can carry it.
+    fn awaits_high_watermark<K>(&self, partition: &Partition, wanted: &Wanted<K>) -> bool {
+        if !self.is_follower() || wanted.high_watermark != i64::MAX {
+            return true;
+        }
+        self.acknowledges()
+            && !self.has_more(partition, wanted)
+            && partition.high_watermark().0 < wanted.offset
     }
 
     /// Whether the partition has records that it may read.

@@ -429,6 +429,24 @@ mod tests {
     }
 
     #[test]
+    fn a_high_watermark_that_has_not_moved_is_not_read_again_until_it_moves() {
+        let mut follower = Follower::new();
+        let places = &mut follower.sessions.open.as_mut().unwrap().places;
+        let said = Said { high_watermark: 0, log_start: 0 };
+        places.at_mut(0).says(said);
+        places.answered([Outcome::Sent { end: 5, rests: true }, Outcome::Rests], true);
+        places.take_late();
+        places.answered([Outcome::Rests], true);
+        assert_eq!(places.late_due_at(|| Instant(3)), Instant::NEVER);
+        for (high_watermark, due_at) in [(0, Instant::NEVER), (5, Instant(3))] {
+            places.outdate(false);
+            places.rest_unchanged([Some(Said { high_watermark, ..said }), None].into_iter());
+            assert_eq!(places.late_due_at(|| Instant(3)), due_at);
+            places.answered(vec![Outcome::Rests; due(places).len()], true);
+        }
+    }
+
+    #[test]
     fn a_session_that_outgrows_the_room_ends_and_its_client_goes_without() {
         let room = SessionRoom::new(3);
         let mut one = opened(room.clone());

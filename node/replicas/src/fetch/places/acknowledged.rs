@@ -6,7 +6,7 @@ use crate::fetch::sent::Sent;
 use flowstone_types::{Instant, PartitionId};
 
 impl LateHighWatermarks {
-    /// Adds a partition that begins to rest, unless the follower knows that all of its records are committed.
+    /// Adds a partition, unless the follower knows that all of its records are committed.
     pub fn note<K>(&mut self, place: &mut Place<K>, slot: u32) {
         let is_late = place.said.is_some_and(|said| said.high_watermark < place.wanted.offset);
         if is_late && !std::mem::replace(&mut place.is_late, true) {

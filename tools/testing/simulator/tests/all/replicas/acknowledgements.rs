@@ -40,6 +40,27 @@ fn a_follower_learns_the_high_watermark_of_the_last_records_within_100_ms() {
     });
 }
 
+/// One follower's disk hangs, so the other one has records that are not committed.
+#[test]
+fn a_high_watermark_that_cannot_move_is_not_read_until_it_moves() {
+    play(1, async |cluster| {
+        cluster.send(TOPIC, 0, one_record(b"value")).await.unwrap();
+        cluster.control.hang(cluster.members[3].machine, "/data");
+        let request = produce_request(TOPIC, 0, one_record(b"value")).with_acks(1);
+        cluster.connect().await.ask(PRODUCE_VERSION, &request).await.unwrap();
+        sleep(Duration::from_millis(300)).await;
+        let before = cluster.sum(|probe| probe.work().visits);
+        sleep(Duration::from_secs(1)).await;
+        let visits = cluster.sum(|probe| probe.work().visits) - before;
+        assert!(visits < 10, "{visits} visits: each follower would cause ten by polling");
+        while committed(&cluster) == 3 {
+            sleep(Duration::from_millis(5)).await;
+        }
+        sleep(Duration::from_millis(120)).await;
+        assert_eq!(committed(&cluster), 5, "the leader and the intact follower know it");
+    });
+}
+
 /// Its session has got all records, and its requests keep coming.
 #[test]
 fn a_follower_that_acknowledges_nothing_leaves_the_isr() {
