@@ -7,7 +7,7 @@ pub mod memory;
 pub mod partition_read;
 pub mod places;
 pub mod reader;
-mod sent;
+pub(crate) mod sent;
 pub mod session;
 pub mod tiered;
 mod wanted;

@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 
 /// A session ends if it remembers more than this many [`Sent`], besides two for each partition. A
-/// disk of the follower hangs then, and its next session leaves out the partitions that still flush.
-const UNACKNOWLEDGED_MAX: usize = 16_384;
+/// follower avoids that: it takes the partitions of a slow disk out of its session.
+pub const UNACKNOWLEDGED_MAX: usize = 16_384;
 
 /// The records of one partition in one response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

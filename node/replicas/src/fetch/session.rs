@@ -96,6 +96,8 @@ pub enum SessionError {
     IdNotFound,
     /// INVALID_FETCH_SESSION_EPOCH
     InvalidEpoch,
+    /// FETCH_SESSION_ID_NOT_FOUND. The follower has left too many records unacknowledged, so its session has ended.
+    TooManyUnacknowledged,
 }
 
 /// What to fetch, and how to answer.
@@ -180,6 +182,7 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
                     self.open = None; // The client asks in full next, and goes without a session.
                 } else if session.places.has_too_many_unacknowledged() {
                     self.open = None;
+                    return Err(SessionError::TooManyUnacknowledged);
                 }
             }
         }

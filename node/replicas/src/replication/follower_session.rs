@@ -40,7 +40,7 @@ pub struct Session {
     changed: Vec<PartitionId>,
     /// The replicas in step whose durable end has risen since the last request.
     flushed: Vec<PartitionId>,
-    /// The appends that are not acknowledged, the oldest first. The leader ends a session that has too many.
+    /// The appends that are not acknowledged, the oldest first. [`Self::leave_out_slow_replicas`] limits them.
     appends: VecDeque<Append>,
     /// Whether the leader must hear of a replica at once.
     has_news: bool,
@@ -192,6 +192,7 @@ impl Session {
         if !asking.is_incremental() {
             self.list_all();
         }
+        self.leave_out_slow_replicas();
         asking.named = Vec::with_capacity(self.changed.len());
         for id in self.changed.drain(..) {
             let member = self.replicas.get_mut(&id).expect("it stays until it is forgotten here");

@@ -27,6 +27,7 @@ use flowstone_wire::messages::{FetchRequest, FetchResponse, TopicName};
 use flowstone_wire::pipelining::{Acknowledgement, Pipelining};
 use flowstone_wire::{ErrorCode, string};
 use std::future::ready;
+use tracing::warn;
 
 pub use super::fetch_response::errors;
 
@@ -127,6 +128,13 @@ fn plan<'a>(
     sessions.plan(asked, wanted(request), &forgotten(request), new_id).map_err(|why| match why {
         SessionError::IdNotFound => ErrorCode::FetchSessionIdNotFound,
         SessionError::InvalidEpoch => ErrorCode::InvalidFetchSessionEpoch,
+        SessionError::TooManyUnacknowledged => {
+            let follower = follower(request).map(|node| node.0);
+            shard.replicas.work.lines.line(|left_out| {
+                warn!(follower, left_out, "a follower has acknowledged too few responses, so its fetch session ends and it opens a new one. Check its disks");
+            });
+            ErrorCode::FetchSessionIdNotFound
+        }
     })
 }
 

@@ -38,9 +38,10 @@ impl<K> Places<K> {
         }
     }
 
-    /// Whether the session must end, because it remembers too many records.
+    /// Whether the session must end, because it remembers too many records. Free slots count, because
+    /// the records of their partitions may not be acknowledged yet.
     pub(in crate::fetch) fn has_too_many_unacknowledged(&self) -> bool {
-        self.responses.are_too_many(self.count())
+        self.responses.are_too_many(self.slots.len())
     }
 
     /// Whether one of the last `count` responses had records.

@@ -12,9 +12,14 @@
 //! - A response is acknowledged only once all other replicas have its records durably.
 
 use super::{Append, Asking, Session};
+use crate::fetch::sent::UNACKNOWLEDGED_MAX;
 use flowstone_partition::FetchPosition;
 use flowstone_types::{Offset, PartitionId};
 use flowstone_wire::pipelining::Acknowledgement;
+
+/// A request leaves at most this many appends unacknowledged, besides one for each replica. The
+/// leader also remembers the next response, and so stays below its own limit.
+const APPENDS_MAX: usize = UNACKNOWLEDGED_MAX / 2;
 
 impl Session {
     /// A replica was given the records of the response to `asking`, and stays. `end` is the offset
@@ -51,12 +56,29 @@ impl Session {
         }
     }
 
+    /// One slow flush keeps all later responses unacknowledged. If they have too many appends, the
+    /// replicas that still flush the oldest ones are taken out of step.
+    pub(super) fn leave_out_slow_replicas(&mut self) {
+        let newest_excess = self.appends.iter().nth_back(APPENDS_MAX + self.counts.replicas);
+        let Some(&Append { response: last, .. }) = newest_excess else { return };
+        for append in self.appends.iter().take_while(|it| it.response <= last) {
+            if self.is_flushing(append) {
+                let member = self.replicas.get_mut(&append.id).expect("it flushes");
+                member.update(&mut self.counts, member.position, false);
+                member.list(append.id, &mut self.changed);
+            }
+        }
+    }
+
+    /// Whether an acknowledgement would count for these records, and they are not durable yet.
+    fn is_flushing(&self, append: &Append) -> bool {
+        let member = self.replicas.get(&append.id).filter(|it| it.named_in <= append.response);
+        member.and_then(|it| it.position).is_some_and(|it| it.durable < append.end)
+    }
+
     /// What the last request says of earlier responses. It has named or forgotten all replicas that were out of step.
     pub(super) fn acknowledge(&mut self, unanswered: u8) -> Acknowledgement {
-        let is_flushing = |append: &&Append| {
-            let member = self.replicas.get(&append.id).filter(|it| it.named_in <= append.response);
-            member.and_then(|it| it.position).is_some_and(|it| it.durable < append.end)
-        };
+        let is_flushing = |append: &&Append| self.is_flushing(append);
         let first_unanswered = self.sent - u64::from(unanswered);
         let first_flushing = self.appends.iter().find(is_flushing).map(|it| it.response);
         let first_unflushed =
@@ -145,6 +167,27 @@ mod tests {
         assert_eq!(unflushed(&session.ask()), (2, vec![]));
         put_flushing(&mut session, 0..1, 9, 9);
         assert_eq!(unflushed(&session.ask()), (2, vec![]), "two responses have not arrived");
+    }
+
+    #[test]
+    fn a_replica_whose_flush_hangs_leaves_the_session_before_the_leader_ends_that() {
+        let mut session = flushing();
+        let mut end = 9;
+        let asking = loop {
+            put(&mut session, 1..2, end);
+            let asking = session.ask();
+            assert!((asking.acknowledgement.unflushed as usize) < UNACKNOWLEDGED_MAX);
+            if !asking.forgotten.is_empty() {
+                break asking;
+            }
+            end += 1;
+            session.answered(&asking, 77, PIPELINES, Vec::new());
+            session.appended(id(1), &asking, Some(Offset(end)), &position(end - 1, end));
+            session.handled(PIPELINES, true, session.counts(), Instant(0));
+        };
+        assert_eq!((unflushed(&asking), asking.forgotten), ((0, vec![]), vec![id(0)]));
+        put(&mut session, 0..1, 9);
+        assert_eq!(named(&session.ask()).2, [0]);
     }
 
     #[test]
