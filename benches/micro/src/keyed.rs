@@ -9,8 +9,6 @@ use crate::load::{COUNTED_REQUESTS, Load, Shape};
 
 /// The number of partitions in the lines `keyed-wide`. One request may make 10,000 metadata records, and one of them is the topic's.
 pub const WIDE_PARTITIONS: usize = 9_999;
-/// The records of one measurement of time.
-const TIMED_RECORDS: usize = 30_000;
 
 /// The counts for one record: its produce, and the fetch that it wakes.
 pub fn count(daemon: &mut Daemon, shape: Shape) -> Result<Events> {
@@ -32,13 +30,7 @@ pub fn count(daemon: &mut Daemon, shape: Shape) -> Result<Events> {
     Ok(events)
 }
 
-/// The CPU time of all brokers for one record, with their time in the kernel. It shows whether a count predicts the time.
+/// See [`Load::nanos`].
 pub fn nanos(daemon: &mut Daemon, shape: Shape) -> Result<u64> {
-    let mut load = Load::new(daemon, shape)?;
-    let requests = TIMED_RECORDS / shape.records;
-    load.repeat(requests / 4)?;
-    let before = daemon.cpu()?;
-    load.repeat(requests)?;
-    let used = daemon.cpu()?.saturating_sub(before);
-    Ok(used.as_nanos() as u64 / (requests * shape.records) as u64)
+    Load::new(daemon, shape)?.nanos(daemon)
 }

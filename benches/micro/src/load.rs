@@ -20,6 +20,8 @@ pub const PARTITIONS: usize = 100;
 pub const COUNTED_REQUESTS: usize = 300;
 /// Requests before the count. The journals and the fetch sessions are then in use.
 const WARM_UP_REQUESTS: usize = 100;
+/// The records of one measurement of time.
+const TIMED_RECORDS: usize = 30_000;
 const FETCH_WAIT_MS: i32 = 500;
 
 /// The topic and the requests of a load.
@@ -66,6 +68,21 @@ impl Load {
     /// The consumer's position in the first partition.
     pub fn first_offset(&self) -> i64 {
         self.consumer.offsets[0]
+    }
+
+    /// The records that were produced so far.
+    pub const fn sent(&self) -> usize {
+        self.producer.sent
+    }
+
+    /// The CPU time of all brokers for one record, with their time in the kernel. It shows whether a count predicts the time.
+    pub fn nanos(&mut self, daemon: &Daemon) -> Result<u64> {
+        let requests = TIMED_RECORDS / self.records;
+        self.repeat(requests / 4)?;
+        let before = daemon.cpu()?;
+        self.repeat(requests)?;
+        let used = daemon.cpu()?.saturating_sub(before);
+        Ok(used.as_nanos() as u64 / (requests * self.records) as u64)
     }
 
     /// Each request is sent once the consumer has the records of the one before.

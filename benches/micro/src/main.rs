@@ -149,7 +149,9 @@ impl Daemons {
             "replicated-shards" => {
                 return Ok(self.replicated(replicated, MANY_SHARDS)?.instructions);
             }
-            "replicated-nanos" => return keyed::nanos(&mut self.native_cluster()?, replicated),
+            "replicated-nanos" => {
+                return replicated::nanos(&mut self.native_cluster()?, replicated);
+            }
             "replicated-commits" => {
                 return replicated::fetches_with_commits(&mut self.native_cluster()?, replicated);
             }

@@ -50,6 +50,17 @@ pub fn count(daemon: &mut Daemon, shape: Shape) -> Result<Counts> {
     })
 }
 
+/// See [`Load::nanos`]. It also prints the reads and fetches, which depend on the timers at this speed.
+pub fn nanos(daemon: &mut Daemon, shape: Shape) -> Result<u64> {
+    let mut load = Load::new(daemon, shape)?;
+    let nanos = load.nanos(daemon)?;
+    let records = load.sent() as f64;
+    let reads = daemon.metric(&PARTITION_READS)? / records;
+    let fetches = daemon.metric(&FOLLOWER_FETCHES)? / records * shape.records as f64;
+    println!("# {reads:.1} reads of a partition for a record; {fetches:.1} fetches for a request");
+    Ok(nanos)
+}
+
 /// The followers' fetches with an offset commit after each fetch of the consumer, in percent of those without commits.
 pub fn fetches_with_commits(daemon: &mut Daemon, shape: Shape) -> Result<u64> {
     let mut load = Load::new(daemon, shape)?;
