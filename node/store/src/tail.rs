@@ -68,6 +68,9 @@ pub struct Run {
     pub built: Instant,
     /// When its buffer was allocated.
     allocated: Instant,
+    /// `first` and `start` before the run took over earlier runs. A reader at the log's end begins
+    /// here, and so needs neither the index nor the headers of earlier batches.
+    newest: (Offset, u64),
 }
 
 impl Run {
@@ -94,7 +97,8 @@ impl Run {
         let end = pages_at + bytes as u64;
         let built = turn_began();
         let pages = SharedBuffer::new(pages);
-        Self { segment, first, next, start, end, pages_at, pages, built, allocated: built }
+        let newest = (first, start);
+        Self { segment, first, next, start, end, pages_at, pages, built, allocated: built, newest }
     }
 
     /// The run's batches.
@@ -237,7 +241,8 @@ impl Tail {
         room[bytes.max(zeros_end - used)..].fill(0);
         let end = start + bytes as u64;
         let pages = last.pages.clone();
-        Some(Run { first, next, start, end, pages, built: turn_began(), ..*last })
+        let newest = (first, start);
+        Some(Run { first, next, start, end, pages, built: turn_began(), newest, ..*last })
     }
 
     /// Merges the newest small runs, to save their padding. Only runs below `written` are merged,
@@ -429,7 +434,11 @@ impl Tail {
         let mut out = ReadOut::nothing(wanted.from);
         for run in self.runs.range(at..) {
             let mut range = run.range();
-            if run.first < wanted.from && run.segment == active {
+            if let (first, start) = run.newest
+                && first == wanted.from
+            {
+                range.start += (start - run.start) as usize;
+            } else if run.first < wanted.from && run.segment == active {
                 let indexed = u64::from(index.floor(wanted.from));
                 if (run.start..run.end).contains(&indexed) {
                     range.start += (indexed - run.start) as usize;
