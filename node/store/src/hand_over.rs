@@ -153,14 +153,13 @@ impl Store {
         let DetachedLog { identity, state, stored_high_watermark, traffic } = log;
         let state = state.into_state();
         let room_waiting = state.room_waiting;
-        let memory = state.tail.memory();
         let log = self.new_log(identity, state, stored_high_watermark, watcher, false);
         self.0.logs.borrow_mut().insert(log.0.id, log.clone());
         log.0.room(&log.0.state.borrow()).take(room_waiting);
         log.0.follow_cleanup_policy();
         log.0.follow_damage();
         log.0.count_traffic(traffic);
-        self.0.tail_used(log.0.id, memory);
+        self.0.tail_used(&log.0);
         log
     }
 }

@@ -9,8 +9,9 @@ use flowstone_log::Activity;
 use flowstone_types::{Instant, Offset};
 use foldhash::fast::FixedState;
 
-use crate::log::Log;
+use crate::log::{Log, OpenLog};
 use crate::store::Shard;
+use crate::tail::Tail;
 
 /// Beside logs that are read, the others keep one in this many bytes. That is enough for the runs that are only in the journal.
 const UNREAD_SHARE: usize = 3;
@@ -80,19 +81,17 @@ impl Tails {
 }
 
 impl Shard {
-    /// Notes that a log's tail has changed and holds `memory` bytes.
-    pub fn tail_used(&self, log: u64, memory: usize) {
-        self.count_tail(log, memory);
+    /// Notes that a log's tail has changed, and evicts runs if memory is short.
+    pub fn tail_used(&self, log: &OpenLog) {
+        self.count_tail(log.id, &log.state.borrow().tail);
         self.shrink_cache();
     }
 
     /// The same, but nothing is evicted yet.
-    pub fn count_tail(&self, log: u64, memory: usize) {
-        let rank = self.logs.borrow().get(&log).and_then(|Log(inner)| {
-            let tail = &inner.state.borrow().tail;
-            Some((if tail.is_read() { Class::Read } else { Class::Unread }, tail.oldest()?))
-        });
-        self.tails.borrow_mut().set(log, rank, memory);
+    pub fn count_tail(&self, log: u64, tail: &Tail) {
+        let class = if tail.is_read() { Class::Read } else { Class::Unread };
+        let rank = tail.oldest().map(|oldest| (class, oldest));
+        self.tails.borrow_mut().set(log, rank, tail.memory());
     }
 
     /// Evicts runs while the tails take more than `room`.

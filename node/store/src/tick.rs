@@ -209,9 +209,7 @@ fn drop_cached_runs(log: &OpenLog) {
     }
     let written = state.writer.ends().written();
     state.tail.drop_cached(written, 0);
-    let memory = state.tail.memory();
-    drop(state);
-    log.shard.count_tail(log.id, memory);
+    log.shard.count_tail(log.id, &state.tail);
 }
 
 /// `flush.ms`, in the modes that do not flush each group.

@@ -70,8 +70,7 @@ impl OpenLog {
             };
             self.end_write(extent, kind, result)?;
         }
-        let memory = self.state.borrow().tail.memory();
-        self.shard.tail_used(self.id, memory);
+        self.shard.tail_used(self);
         Ok(())
     }
 

@@ -90,9 +90,8 @@ fn begin_swap(log: &OpenLog, end: Offset, mapped: Offset) {
     state.cleaning.swapped_below = state.cleaning.swapped_below.max(mapped);
     let written = end.min(state.writer.ends().written());
     while state.tail.drop_oldest(written).is_some() {}
-    let memory = state.tail.memory();
     drop(state);
-    log.shard.tail_used(log.id, memory);
+    log.shard.tail_used(log);
 }
 
 /// The steps after the decision. Each is tried until it lacks neither space nor file descriptors.

@@ -285,10 +285,9 @@ impl Committer {
         }
         state.assert_invariants();
         self.count(log, &mut state, route, if is_last { usize::MAX } else { bytes });
-        let memory = state.tail.memory();
+        log.shard.count_tail(log.id, &state.tail);
         let has_more = state.writer.needs_group();
         drop(state);
-        log.shard.count_tail(log.id, memory);
         if has_more {
             log.queue();
         }

@@ -280,10 +280,9 @@ async fn end_at(log: &Rc<OpenLog>, to: Offset) -> Result<(), StorageError> {
     state.writer.truncated(to, cursor);
     state.high_watermark = state.high_watermark.map(|committed| committed.min(to));
     state.touched = true;
-    let memory = state.tail.memory();
     log.count_indexes(&mut state);
     drop(state);
-    log.shard.tail_used(log.id, memory);
+    log.shard.tail_used(log);
     Ok(())
 }
 
