@@ -5,6 +5,8 @@
 //! writes whole pages. A run is replaced by the next if that repeats all of it.
 //!
 //! Batches are appended to the last run in place, if its buffer has room, and no write has its last page.
+//! A run of small batches has no zeros behind them, because further batches would overwrite those.
+//! Its write gets a padded copy of the last page.
 //! A log whose small batches fill their buffers quickly gets larger ones, so that few bytes are copied twice.
 //!
 //! A batch is copied into its run, and not received there, because direct I/O needs aligned pages.
@@ -62,8 +64,8 @@ pub struct Run {
     pub end: u64,
     /// Position of the first byte of `pages`: the page with `start`, or an earlier one if the run was built in place.
     pub pages_at: u64,
-    /// Whole pages: the segment's bytes before `start`, then the batches, then zeros.
-    pub pages: SharedBuffer,
+    /// The segment's bytes before `start`, and then the batches. If zeros follow, they end with a page.
+    pages: SharedBuffer,
     /// When it was built.
     pub built: Instant,
     /// When its buffer was allocated.
@@ -75,8 +77,7 @@ pub struct Run {
 
 impl Run {
     /// Copies batches into pages, stamped with their offsets and epochs. `before` is what the first
-    /// page holds in front of `start`. The zeros at the end make sure that recovery finds nothing
-    /// behind the last batch, whatever the disk held there.
+    /// page holds in front of `start`.
     pub fn build<'a>(
         segment: Offset,
         start: u64,
@@ -91,7 +92,9 @@ impl Run {
         pages.extend_from_slice(before);
         pages.set_len(bytes);
         let next = copy_stamped(&mut pages[before.len()..], batches);
-        pages.extend_with_zeros(bytes.next_multiple_of(PAGE_BYTES));
+        if new_bytes >= SMALL_BYTES_MAX {
+            pages.extend_with_zeros(bytes.next_multiple_of(PAGE_BYTES));
+        }
         let pages_at = start - before.len() as u64;
         assert!(pages_at.is_multiple_of(PAGE_BYTES as u64));
         let end = pages_at + bytes as u64;
@@ -121,9 +124,25 @@ impl Run {
         at(self.start)..at(self.end)
     }
 
-    /// The part of `pages` that has the run's batches, in whole pages.
-    pub fn page_range(&self) -> std::ops::Range<usize> {
-        (page_of(self.start) - self.pages_at) as usize..self.pages.len()
+    /// The size of [`Run::add_pages`] from the run's start.
+    pub fn page_bytes(&self) -> usize {
+        let before = (page_of(self.start) - self.pages_at) as usize;
+        self.pages.len().next_multiple_of(PAGE_BYTES) - before
+    }
+
+    /// Adds the run's whole pages to `parts`, from the page with `position` on. They end with zeros, so
+    /// that recovery finds nothing behind the last batch, whatever the disk held there.
+    pub fn add_pages(&self, position: u64, parts: &mut Vec<Bytes>) {
+        let from = page_of(position);
+        let whole_to = self.pages_at + page_of(self.pages.len() as u64);
+        parts.extend((from < whole_to).then(|| self.slice(from, whole_to)));
+        let rest = &self.pages[(whole_to - self.pages_at) as usize..];
+        if !rest.is_empty() {
+            let mut page = Buffer::with_capacity(PAGE_BYTES);
+            page.extend_from_slice(rest);
+            page.extend_with_zeros(PAGE_BYTES);
+            parts.push(page.freeze());
+        }
     }
 
     /// Its pages between two positions of the segment.
@@ -234,11 +253,8 @@ impl Tail {
             return None;
         }
         let used = last.range().end;
-        let zeros_end = last.pages.len();
-        let len = (used + bytes).next_multiple_of(PAGE_BYTES).max(zeros_end);
-        let room = last.pages.rewrite(used..len)?;
-        let next = copy_stamped(room, batches);
-        room[bytes.max(zeros_end - used)..].fill(0);
+        let len = last.pages.len().max(used + bytes);
+        let next = copy_stamped(last.pages.rewrite(used..len)?, batches);
         let end = start + bytes as u64;
         let pages = last.pages.clone();
         let newest = (first, start);
@@ -357,7 +373,7 @@ impl Tail {
         // skipped.
         let at = page_of(position);
         let mut taken_to = at;
-        let mut parts = Vec::with_capacity(to - from);
+        let mut parts = Vec::with_capacity(to - from + 1);
         for (run, next) in self.runs.range(from..to).zip(self.runs.range(from + 1..to)) {
             assert_eq!(
                 (run.segment, run.end),
@@ -369,7 +385,7 @@ impl Tail {
             parts.extend((taken_to < next.pages_at).then(|| run.slice(taken_to, next.pages_at)));
             taken_to = next.pages_at;
         }
-        parts.push(last.slice(taken_to, last.pages_at + last.pages.len() as u64));
+        last.add_pages(taken_to, &mut parts);
         let Run { segment, next, end, .. } = *last;
         Some(Unwritten { extent: Extent { segment, start: at, end, next }, parts })
     }
@@ -524,19 +540,40 @@ mod tests {
     }
 
     #[test]
-    fn a_small_run_grows_in_place_unless_a_write_has_it() {
+    fn a_run_grows_in_place_unless_a_write_has_its_last_page() {
         block_on(async {
             let mut writer = Writer::default();
             assert_eq!([1000, 1000].map(|len| writer.append(len)), [false, true]);
             let in_flight = writer.write(0, 0);
             let before = in_flight.parts.concat();
-            assert_eq!([1000, 1096].map(|len| writer.append(len)), [false, true]);
+            assert_eq!(
+                [1000, 1096].map(|len| writer.append(len)),
+                [true; 2],
+                "the write has a copy"
+            );
             assert_eq!(in_flight.parts.concat(), before);
             assert_eq!(writer.tail.memory(), PAGE_BYTES);
             // The page is full. Then small batches fill the padding of any run.
             let in_place = [5000, 100, 20_000, 100].map(|len| writer.append(len));
             assert_eq!(in_place, [false, true, false, true]);
-            writer.write(2, 2000);
+            let in_flight = writer.write(2, 2000);
+            let before = in_flight.parts.concat();
+            assert!(!writer.append(100));
+            assert_eq!(in_flight.parts.concat(), before);
+        });
+    }
+
+    #[test]
+    fn a_write_has_no_bytes_of_an_earlier_user_of_its_buffer() {
+        block_on(async {
+            let mut writer = Writer::default();
+            writer.append(1000);
+            let pages = &mut writer.tail.runs[0].pages;
+            pages.rewrite(1000..PAGE_BYTES).unwrap().fill(7);
+            pages.rewrite(1000..1000).unwrap();
+            writer.write(0, 0);
+            assert!(writer.append(1000));
+            writer.write(1, 1000);
         });
     }
 

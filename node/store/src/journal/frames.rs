@@ -68,7 +68,7 @@ impl Layout {
             if *is_copied {
                 copied += run.len();
             } else {
-                pages += run.page_range().len();
+                pages += run.page_bytes();
             }
         }
         let padded = copied.next_multiple_of(PAGE_BYTES);
@@ -136,8 +136,9 @@ pub(super) fn frame(
 ) {
     let layout = Layout::of(pieces);
     parts.push(kept.padded(layout.padded, |head| write_head(pieces, &layout, stamp, head)));
-    let paged = pieces.iter().filter(|piece| !piece.is_copied);
-    parts.extend(paged.map(|piece| piece.run.pages.slice(piece.run.page_range())));
+    for Piece { run, .. } in pieces.iter().filter(|piece| !piece.is_copied) {
+        run.add_pages(run.start, parts);
+    }
 }
 
 /// Writes the heads of a frame and its small runs into an empty buffer.
@@ -152,7 +153,7 @@ fn write_head(pieces: &[Piece], layout: &Layout, stamp: Stamp, head: &mut Buffer
             copied_at += piece.run.len();
             copied_at - piece.run.len()
         } else {
-            let pages_bytes = piece.run.page_range().len();
+            let pages_bytes = piece.run.page_bytes();
             paged_at += pages_bytes;
             paged_at - pages_bytes + piece.run.start as usize % PAGE_BYTES
         };
@@ -183,7 +184,7 @@ impl Piece {
 
     /// Bytes of its run in a frame.
     fn content_bytes(&self) -> usize {
-        if self.is_copied { self.run.len() } else { self.run.page_range().len() }
+        if self.is_copied { self.run.len() } else { self.run.page_bytes() }
     }
 
     fn place(&self) -> Place<'_> {
