@@ -9,7 +9,7 @@ use flowstone_base::refusal::Refusal;
 use flowstone_base::settings::TopicSettings;
 use flowstone_log::{ProducerState, RemotePart};
 use flowstone_runtime::local::{Notify, Receiver, Semaphore};
-use flowstone_runtime::{guarded_clock, now};
+use flowstone_runtime::{guarded_clock, now, wall_clock};
 use flowstone_segments::{Part, SegmentId, names};
 use flowstone_store::Log;
 use flowstone_tiering::{
@@ -212,7 +212,7 @@ impl RemoteLog {
 
     /// A segment is damaged, or cannot be decrypted. Readers prefer another copy, and it replaces no local segment.
     pub(crate) fn distrust(&self, id: SegmentId) {
-        self.catalogue.borrow_mut().judge(id, Verdict::Unusable(guarded_clock()));
+        self.catalogue.borrow_mut().judge(id, Verdict::Unusable(wall_clock()));
     }
 
     pub(crate) fn replica(&self) -> Result<Rc<dyn Leadership>, RemoteError> {

@@ -12,7 +12,7 @@ use crate::peers::{Peers, Question};
 use crate::read::Source;
 use crate::upload::{until_decided, upload};
 use flowstone_config::TopicTiering;
-use flowstone_runtime::{fs, guarded_clock, now, wall_clock};
+use flowstone_runtime::{fs, guarded_clock, now};
 use flowstone_store::missing_bytes;
 use flowstone_tiering::{Access, Depth, Wanted};
 use flowstone_types::{Instant, Offset};
@@ -94,7 +94,7 @@ impl Offload {
             && local_segments(&log, |it| it.segments.len() == 1)
             && expired_end(remote, &config).await? > log.local_start()
         {
-            log.end_active_segment(wall_clock()).await;
+            log.end_active_segment().await;
         }
         let sealed_end = local_segments(&log, |it| it.sealed_end(it.end)).filter(|_| may_check);
         let decided = until_decided(remote)?;

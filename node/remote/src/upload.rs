@@ -83,7 +83,7 @@ async fn write_all(remote: &RemoteLog, term: Term, base: Offset) -> Result<(), R
     debug!(prefix = remote.prefix, %base, end = %summary.end, took = ?now().since(began), "uploaded a segment");
     tier.counters.succeeded(&remote.topic, RemoteWork::Copy, summary.bytes);
     tier.base.node.status.has_uploaded.store(true, Relaxed);
-    remote.catalogue.borrow_mut().uploaded(id, summary, guarded_clock());
+    remote.catalogue.borrow_mut().uploaded(id, summary, wall_clock());
     Ok(())
 }
 

@@ -34,7 +34,7 @@ use flowstone_log::Activity;
 use flowstone_log::compaction::Span;
 use flowstone_log::repair::Unfit;
 use flowstone_runtime::local::Permit;
-use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
+use flowstone_runtime::{deadline, now, sleep, spawn};
 use flowstone_types::Offset;
 use thiserror::Error;
 use tracing::warn;
@@ -85,7 +85,7 @@ impl Log {
             // The segment is rolled in a task of its own, because the repairs of other logs must
             // not wait for this disk.
             let log = self.clone();
-            spawn(async move { log.end_active_segment(wall_clock()).await });
+            spawn(async move { log.end_active_segment().await });
         }
         for span in log.due_repairs() {
             let mending = log.shard.mending.acquire().await;

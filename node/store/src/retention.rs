@@ -6,7 +6,7 @@ use std::rc::Rc;
 use flowstone_batch::BatchHeader;
 use flowstone_log::writer::QueuedBatch;
 use flowstone_log::{Activity, Expired, FileKind, TimestampOffset, names};
-use flowstone_runtime::{fs, now, yield_now};
+use flowstone_runtime::{fs, now, wall_clock, yield_now};
 use flowstone_types::{Instant, Offset, Timestamp, millis};
 use tracing::{info, warn};
 
@@ -83,7 +83,7 @@ async fn retain(log: &Rc<OpenLog>, now: Timestamp) -> Result<(), ReadError> {
             state.core.expired(now, state.committed(), may_roll)
         };
         if may_roll && is_stuck(log) {
-            if roll_before_waiting(log, expired == Expired::Active, now) {
+            if roll_before_waiting(log, expired == Expired::Active) {
                 // The committer leaves the segment at its next attempt. The segment goes at the check after that.
                 log.disk().next_retention.set(flowstone_runtime::now());
             }
@@ -96,7 +96,7 @@ async fn retain(log: &Rc<OpenLog>, now: Timestamp) -> Result<(), ReadError> {
             Expired::Undated(base) => date(log, base).await?,
             Expired::Active => {
                 may_roll = false; // Once: old records may arrive as fast as they go.
-                log.roll(now).await;
+                log.roll().await;
             }
             Expired::Oldest(count) => return forget(log, count).await,
         }
@@ -157,7 +157,7 @@ fn is_stuck(log: &OpenLog) -> bool {
 
 /// Ends the active segment before the batches that wait for space, if all its earlier records can be deleted. `has_expired`
 /// says whether retention wants all of the segment. Returns whether the segment has ended.
-fn roll_before_waiting(log: &OpenLog, has_expired: bool, now: Timestamp) -> bool {
+fn roll_before_waiting(log: &OpenLog, has_expired: bool) -> bool {
     let mut state = log.state.borrow_mut();
     if !state.writer.has_only_batches() {
         return false;
@@ -174,7 +174,8 @@ fn roll_before_waiting(log: &OpenLog, has_expired: bool, now: Timestamp) -> bool
             && first.base_offset <= state.committed()
             && (has_expired || first.base_offset <= state.core.start())
     });
-    let Some(sealed) = may_go.then(|| state.core.roll_before(&waiting, now)).flatten() else {
+    let Some(sealed) = may_go.then(|| state.core.roll_before(&waiting, wall_clock())).flatten()
+    else {
         return false;
     };
     state.writer.seal_before_queued(sealed.end());

@@ -10,8 +10,8 @@ use std::rc::Rc;
 use flowstone_log::names::{self, segment_file};
 use flowstone_log::writer::Cursor;
 use flowstone_log::{Activity, FileKind, Sealed};
-use flowstone_runtime::spawn;
-use flowstone_types::{Offset, Timestamp};
+use flowstone_runtime::{spawn, wall_clock};
+use flowstone_types::Offset;
 
 use crate::error::{Action, StorageError};
 use crate::home::{flush_names, write_file};
@@ -22,11 +22,11 @@ const LAST_ATTEMPTS: u32 = 3;
 
 impl OpenLog {
     /// Ends the active segment, as an append does, and waits until it is stored.
-    pub async fn roll(self: &Rc<Self>, now: Timestamp) {
+    pub async fn roll(self: &Rc<Self>) {
         assert!(!self.is_suspended(), "a suspended log keeps its segments");
         let base = {
             let mut state = self.state.borrow_mut();
-            let sealed = state.core.roll(now);
+            let sealed = state.core.roll(wall_clock());
             let base = sealed.segment.base;
             state.seal(sealed);
             self.count_indexes(&mut state);

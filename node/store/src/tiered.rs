@@ -96,10 +96,10 @@ impl Log {
     }
 
     /// Ends the active segment, unless it is empty or the log cannot write now.
-    pub async fn end_active_segment(&self, now: Timestamp) {
+    pub async fn end_active_segment(&self) {
         let Some(_retention) = self.0.tasks.try_begin(Activity::Retention) else { return };
         if self.can_write().is_ok() && self.0.state.borrow().core.active().bytes > 0 {
-            self.0.roll(now).await;
+            self.0.roll().await;
         }
     }
 

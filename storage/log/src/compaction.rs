@@ -35,7 +35,7 @@ pub use choice::{Backlog, groups, must_roll};
 pub use keys::KeyMap;
 pub use mapping::Mapping;
 pub use reader::{Fed, SpanReader, Stage};
-pub use sweep::{Cleaned, Rules, Sweep};
+pub use sweep::{Cleaned, Rules, Sweep, SweepTime};
 
 /// A sealed segment and where it ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

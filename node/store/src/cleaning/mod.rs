@@ -21,9 +21,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_batch::BatchHeader;
-use flowstone_log::compaction::{Backlog, Checkpoint, Span, Uncleanable, must_roll};
+use flowstone_log::compaction::{Backlog, Checkpoint, Span, SweepTime, Uncleanable, must_roll};
 use flowstone_log::{Activity, Compaction, Epochs, names};
-use flowstone_runtime::{Buffer, PAGE_BYTES, fs, now, spawn};
+use flowstone_runtime::{Buffer, PAGE_BYTES, fs, now, spawn, wall_clock};
 use flowstone_types::{Instant, Offset, Timestamp};
 use thiserror::Error;
 use tracing::{error, warn};
@@ -166,6 +166,11 @@ struct Clock {
 impl Clock {
     fn now(self) -> Timestamp {
         Timestamp(self.time.0.saturating_add(now().since(self.at).as_millis() as i64))
+    }
+
+    fn sweep_time(self) -> SweepTime {
+        let believed = self.now();
+        SweepTime { believed, wall: believed.max(wall_clock()) }
     }
 }
 
@@ -380,7 +385,7 @@ async fn prepare_cleaning(log: &Rc<OpenLog>, time: Timestamp) -> Result<(), Stop
     advance_expiry(log);
     let first_dirty = log.state.borrow().first_dirty();
     if must_roll(&log.state.borrow().core, &config, first_dirty, time) {
-        log.roll(time).await;
+        log.roll().await;
     }
     if config.min_lag_ms == 0 && !config.has_deadline() {
         return Ok(());

@@ -129,7 +129,7 @@ impl<'a> Pass<'a> {
             let Some(group) = groups(left, end, group_bytes).next() else { break };
             let bytes: u64 = group.iter().map(|span| span.segment.bytes).sum();
             let open = self.open_transactions(group[0].segment.base).await?;
-            sweep.get().begin_group(group, &open, self.clock.now());
+            sweep.get().begin_group(group, &open, self.clock.sweep_time());
             let cleaned = self.clean_group(group, bytes, &mut sweep).await;
             if let Some(cleaned_bytes) = self.unless_deleted(&group[0], cleaned)? {
                 bytes_before += bytes;

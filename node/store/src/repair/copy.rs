@@ -90,7 +90,7 @@ impl<S: Sources> Repair<'_, S> {
             return Err(Unrepaired::Behind);
         }
         let end = log.log_end();
-        spawn(async move { log.end_active_segment(wall_clock()).await });
+        spawn(async move { log.end_active_segment().await });
         self.replicated(|state| {
             state.core.spans().find(|span| span.end >= end).is_some_and(|it| state.may_repair(&it))
         })

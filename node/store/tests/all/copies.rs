@@ -169,7 +169,7 @@ fn a_power_cut_at_any_step_leaves_all_old_segments_or_all_new_ones() {
         let tell = tell.clone();
         async move {
             let (node, copy) = Node::filled_with(COUNT, true).await;
-            node.log.end_active_segment(wall_clock()).await;
+            node.log.end_active_segment().await;
             let node = node.restart_after(flip(3, 500)).await;
             spoil(&second("log"), 500, 1, |byte| byte ^ 1).await;
             assert!(!node.can_read(3).await);
@@ -212,7 +212,7 @@ async fn with_aborted() -> (Node, Replica) {
         }
         node.log.append_as_follower(batch.build(), LeaderEpoch(0), wall_clock()).unwrap();
         if offset == 14 {
-            node.log.end_active_segment(wall_clock()).await;
+            node.log.end_active_segment().await;
         }
     }
     sleep(Duration::from_secs(1)).await;

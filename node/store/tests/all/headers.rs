@@ -32,7 +32,7 @@ async fn filled(bases: &[i64], is_sealed: bool) -> (Node, Replica) {
         node.log.append_as_follower(batch.build(), EPOCH, wall_clock()).unwrap();
     }
     if is_sealed {
-        node.log.end_active_segment(wall_clock()).await;
+        node.log.end_active_segment().await;
     }
     sleep(Duration::from_secs(1)).await;
     let copy = Replica::new(read_all(&node.log, 1 << 20).await);

@@ -33,6 +33,15 @@ pub struct Rules {
     pub last_batches: LastBatches,
 }
 
+/// The time at which a group is cleaned.
+#[derive(Clone, Copy)]
+pub struct SweepTime {
+    /// Delete horizons expire by this time. It is behind `wall` while a jump of the clock is not believed.
+    pub believed: Timestamp,
+    /// New delete horizons count from this time. From `believed`, they would expire as soon as the jump is believed.
+    pub wall: Timestamp,
+}
+
 /// A piece of what a group becomes.
 pub enum Cleaned {
     /// The next batch of the cleaned segment.
@@ -56,7 +65,7 @@ pub struct Sweep {
     only_expires: bool,
     /// Where a later pass can remove something, in the groups before the current one.
     horizons: Vec<Horizon>,
-    now: Timestamp,
+    now: SweepTime,
     progress: Progress,
     /// `progress` at the start of the current group.
     before_group: Progress,
@@ -110,7 +119,7 @@ impl Sweep {
             end: mapping.end(),
             keys: mapping.keys,
             rules,
-            now: Timestamp::NONE,
+            now: SweepTime { believed: Timestamp::NONE, wall: Timestamp::NONE },
             only_expires: false,
             horizons: Vec::new(),
             before_group: Progress::default(),
@@ -134,7 +143,7 @@ impl Sweep {
     }
 
     /// Begins the next group. `open` are the producers with an open transaction in the producer snapshot at its base offset.
-    pub fn begin_group(&mut self, group: &[Span], open: &[ProducerId], now: Timestamp) {
+    pub fn begin_group(&mut self, group: &[Span], open: &[ProducerId], now: SweepTime) {
         self.now = now;
         self.horizons.extend(core::mem::take(&mut self.progress.horizons).into_iter().flatten());
         if self.only_expires {
@@ -152,7 +161,7 @@ impl Sweep {
     /// Builds a cleaned segment at `base` from the current group, which is read from its start after this call.
     pub fn begin_output(&mut self, base: Offset) {
         self.progress = self.before_group.clone();
-        self.cleaned = Some(Active::new(base, self.now));
+        self.cleaned = Some(Active::new(base, self.now.wall));
     }
 
     /// Forgets what was read of the current group, because the log start offset has passed its first segment.
@@ -289,7 +298,7 @@ impl Sweep {
         expires: bool,
     ) -> Result<Verdict, Uncleanable> {
         let unreadable = Uncleanable::batch(header.base_offset);
-        let horizon = Timestamp(self.now.0.saturating_add(self.rules.delete_retention_ms));
+        let horizon = Timestamp(self.now.wall.0.saturating_add(self.rules.delete_retention_ms));
         let new = selection.rewrite(expires.then_some(horizon), &Limits::default());
         let new = new.map_err(&unreadable)?;
         let header = new.as_deref().map_or(Ok(*header), BatchHeader::parse).map_err(&unreadable)?;
@@ -306,7 +315,7 @@ impl Sweep {
 
     fn has_expired(&self, header: &BatchHeader) -> bool {
         header.last_offset() < self.rules.expirable_below
-            && header.delete_horizon().is_some_and(|horizon| horizon <= self.now)
+            && header.delete_horizon().is_some_and(|horizon| horizon <= self.now.believed)
     }
 }
 
@@ -346,7 +355,7 @@ impl Stage for Sweep {
         };
         if cleaned.bytes > 0 && cleaned.bytes + batch.len() as u64 > self.bytes_max {
             let next = self.cleaned_end;
-            let mut full = Box::new(core::mem::replace(cleaned, Active::new(next, self.now)));
+            let mut full = Box::new(core::mem::replace(cleaned, Active::new(next, self.now.wall)));
             // If this batch is an abort marker, its entry goes with it.
             cleaned.aborted = full.aborted.split_off(next);
             self.output.push(Cleaned::Roll { full, next });

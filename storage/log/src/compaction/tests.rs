@@ -33,6 +33,8 @@ struct Replica {
     snapshots: BTreeMap<Offset, ProducerState>,
     checkpoint: Checkpoint,
     now: Timestamp,
+    /// How far the wall clock is ahead of `now`.
+    jump_ms: i64,
     may_expire: bool,
     leader_epoch: LeaderEpoch,
     /// Cleaned segments that were written.
@@ -51,6 +53,7 @@ impl Replica {
             snapshots: BTreeMap::new(),
             checkpoint: Checkpoint::default(),
             now,
+            jump_ms: 0,
             may_expire: true,
             leader_epoch: LeaderEpoch(0),
             written: 0,
@@ -182,7 +185,8 @@ impl Replica {
             let producers = self.snapshots.get(&base).into_iter().flat_map(ProducerState::active);
             let open: Vec<_> =
                 producers.filter_map(|it| it.transaction_start.map(|_| it.id)).collect();
-            sweep.begin_group(group, &open, self.now);
+            let wall = Timestamp(self.now.0 + self.jump_ms);
+            sweep.begin_group(group, &open, SweepTime { believed: self.now, wall });
             if group.len() == 1 && self.read(group, &mut sweep)? {
                 continue;
             }
@@ -458,6 +462,23 @@ fn a_tombstone_stays_until_its_horizon_and_while_a_replica_may_lack_it() {
     replica.clean_all();
     assert_eq!((replica.offsets(), replica.is_due()), (vec![2], false));
     assert_eq!(replica.expired_below, Offset(2));
+}
+
+#[test]
+fn a_tombstone_gets_its_whole_time_if_a_jump_of_the_clock_was_right() {
+    let mut replica = Replica::new(1 << 20);
+    replica.put("gone", None);
+    replica.put("kept", Some("1"));
+    replica.roll();
+    replica.jump_ms = 3 * RETENTION_MS;
+    replica.clean_all();
+    replica.clean_all();
+    replica.now.0 += core::mem::take(&mut replica.jump_ms) + RETENTION_MS - 1;
+    replica.clean_all();
+    assert_eq!(replica.offsets(), [0, 1]);
+    replica.now.0 += 1;
+    replica.clean_all();
+    assert_eq!(replica.offsets(), [1]);
 }
 
 fn with_aborted_record() -> Replica {

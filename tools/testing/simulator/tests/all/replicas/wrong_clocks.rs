@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use flowstone_runtime::sleep;
+use flowstone_runtime::{sleep, wall_clock};
 use flowstone_simulator::client::list_offsets_request;
-use flowstone_simulator::scenarios::cluster::{Member, ONE_REPLICA, SHORT_SESSIONS};
+use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, Member, ONE_REPLICA, SHORT_SESSIONS};
+use flowstone_wire::ErrorCode;
 
 const HOUR_MS: i64 = 3_600_000;
 /// Longer than the default retention.
@@ -75,5 +76,21 @@ fn a_single_node_believes_a_start_within_a_day_at_once() {
         assert!(cluster.configure(2, "retention.ms", &HOUR_MS.to_string()).await);
         cluster.restart_ahead(&cluster.members, 20 * HOUR_MS).await;
         assert_eq!(cluster.log_start().await, 1);
+    });
+}
+
+#[test]
+fn a_delete_horizon_counts_from_the_system_clock_while_a_jump_is_not_believed() {
+    Cluster::alone(&[SHORT_SESSIONS, ONE_REPLICA, EAGER_CLEANER], async |cluster| {
+        let stored = cluster.produce_record(cluster.addresses[0], Some(b"key"), None, -1).await;
+        assert_eq!(stored, Some(ErrorCode::None));
+        cluster.restart_ahead(&cluster.members, MONTH_MS).await;
+        assert!(cluster.configure(2, "cleanup.policy", "compact").await);
+        sleep(SETTLED).await;
+        let records = cluster.fetch("t").await.records.unwrap();
+        let mut batches = flowstone_batch::batches(&records);
+        let horizon = batches.find_map(|batch| batch.unwrap().1.delete_horizon()).unwrap();
+        let hours_left = (horizon.0 - MONTH_MS - wall_clock().0) / HOUR_MS;
+        assert_eq!(hours_left, 23);
     });
 }
