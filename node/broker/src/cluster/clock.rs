@@ -3,6 +3,7 @@
 //! Followers adopt the log start of their leader. So one broker that believes a wrong clock deletes the records of all replicas.
 //! This file only gathers evidence. [`guarded_clock`] decides by which time ages are judged.
 
+use super::stored_clock::StoredClock;
 use crate::broker::Broker;
 use flowstone_config::Config;
 use flowstone_log::names;
@@ -12,6 +13,7 @@ use flowstone_runtime::{
     wall_clock,
 };
 use flowstone_types::Timestamp;
+use std::cell::Cell;
 use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -22,18 +24,23 @@ use tracing::{info, warn};
 const DOWNTIME_MS_MAX: i64 = 24 * 3_600_000;
 /// How often the time is stored. That is often enough for [`DOWNTIME_MS_MAX`].
 const STORE_EVERY: Duration = Duration::from_hours(1);
-/// How often a clock that has jumped is compared with the active controller's.
+/// How often a clock that has jumped is stored, and compared with the active controller's.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
 
 fn path(config: &Config) -> PathBuf {
     Path::new(&config.metadata_dir).join(names::CLOCK)
 }
 
+/// What the last run has stored. A file that is missing or damaged tells nothing.
+async fn read(path: &Path) -> Option<StoredClock> {
+    let bytes = fs::read(path).await.ok()?;
+    Some(StoredClock::decode(str::from_utf8(&bytes).ok()?)?.at_start(wall_clock()))
+}
+
 /// Compares the clock with the time of the last run. The result holds for this shard at once, and [`tell_shards`] passes it on.
 pub async fn compare_with_last_run(config: &Config) -> Option<ClockEvidence> {
     let path = path(config);
-    let bytes = fs::read(&path).await.ok()?;
-    let last = Timestamp(str::from_utf8(&bytes).ok()?.strip_suffix('\n')?.parse().ok()?);
+    let last = read(&path).await?.believed;
     let downtime_ms = wall_clock().0.saturating_sub(last.0);
     if downtime_ms <= DOWNTIME_MS_MAX {
         return None;
@@ -67,24 +74,30 @@ pub async fn tell_shards(broker: &Broker, evidence: ClockEvidence) {
     broker.on_all(note).await;
 }
 
-/// Stores the time from now on, and compares each jump with the controller's clock.
+/// Stores the time from now on, and compares the clock with the controller's.
 pub fn start(broker: &Rc<Broker>, quorum: &MetadataQuorum) {
-    spawn(keep_stored(path(&broker.node.config)));
-    spawn(keep_comparing(Rc::clone(broker), quorum.clone()));
+    let stored = Rc::new(Cell::new(StoredClock::new(guarded_clock())));
+    spawn(keep_stored(path(&broker.node.config), Rc::clone(&stored)));
+    spawn(keep_comparing(Rc::clone(broker), quorum.clone(), stored));
 }
 
 /// Stores the time that is believed. With the wall clock, a second start would trust a wrong clock.
-async fn keep_stored(path: PathBuf) {
+async fn keep_stored(path: PathBuf, stored: Rc<Cell<StoredClock>>) {
+    if let Some(last_run) = read(&path).await {
+        stored.set(last_run);
+    }
+    let mut elapsed = Duration::ZERO;
     loop {
-        let text = format!("{}\n", guarded_clock().0);
-        if let Err(error) = fs::write_atomic(&path, text.into_bytes()).await {
+        stored.update(|it| it.advance(guarded_clock(), wall_clock(), elapsed));
+        if let Err(error) = fs::write_atomic(&path, stored.get().encode().into_bytes()).await {
             warn!(%error, "cannot write {}: the next start may misjudge the system clock", path.display());
         }
-        sleep(STORE_EVERY).await;
+        elapsed = if clock_jump().is_some() { COMPARE_EVERY } else { STORE_EVERY };
+        sleep(elapsed).await;
     }
 }
 
-async fn keep_comparing(broker: Rc<Broker>, quorum: MetadataQuorum) {
+async fn keep_comparing(broker: Rc<Broker>, quorum: MetadataQuorum, stored: Rc<Cell<StoredClock>>) {
     loop {
         let before = quorum.last_append_of_other_leader();
         sleep(COMPARE_EVERY).await;
@@ -92,7 +105,10 @@ async fn keep_comparing(broker: Rc<Broker>, quorum: MetadataQuorum) {
         let Some((_, appended)) = newer.filter(|_| clock_jump().is_some()) else { continue };
         let wall = wall_clock();
         match lead_over(appended, wall, wall) {
-            Lead::Ahead => tell_shards(&broker, ClockEvidence::Contradicted).await,
+            Lead::Ahead => {
+                stored.update(StoredClock::contradicted);
+                tell_shards(&broker, ClockEvidence::Contradicted).await;
+            }
             Lead::None => tell_shards(&broker, ClockEvidence::Confirmed).await,
             Lead::Behind => {}
         }

@@ -14,7 +14,7 @@ use crate::task::{now, shard_index, wall_clock};
 /// A smaller step of the wall clock, in milliseconds, is believed at once.
 pub const JUMP_MS_MIN: i64 = 60_000;
 /// Time enough for NTP or an operator to correct the clock.
-const JUMP_LASTS: Duration = Duration::from_hours(1);
+pub const JUMP_LASTS: Duration = Duration::from_hours(1);
 
 thread_local! {
     static GUARD: Cell<ClockGuard> = Cell::default();

@@ -56,7 +56,7 @@ pub mod sim;
 
 pub use file::{CachedWrite, DirEntry, File, OpenOptions, Space, fs, write_cached};
 pub use guarded_clock::{
-    ClockEvidence, JUMP_MS_MIN, clock_jump, guarded_clock, note_clock_evidence,
+    ClockEvidence, JUMP_LASTS, JUMP_MS_MIN, clock_jump, guarded_clock, note_clock_evidence,
 };
 pub use histogram::Histogram;
 pub use launch::{

@@ -94,3 +94,17 @@ fn a_delete_horizon_counts_from_the_system_clock_while_a_jump_is_not_believed() 
         assert_eq!(hours_left, 23);
     });
 }
+
+#[test]
+fn a_single_node_with_short_runs_believes_its_clock_after_an_hour_in_all() {
+    let properties = [SHORT_SESSIONS, ONE_REPLICA, "metadata.max.idle.interval.ms=0\n"];
+    Cluster::alone(&properties, async |cluster| {
+        for _ in 0..2 {
+            cluster.restart_ahead(&cluster.members, MONTH_MS).await;
+            sleep(Duration::from_mins(31)).await;
+            assert_eq!(cluster.log_start().await, 0);
+        }
+        cluster.restart_ahead(&cluster.members, MONTH_MS).await;
+        assert_eq!(cluster.log_start().await, 1);
+    });
+}
