@@ -261,6 +261,15 @@ impl MetadataQuorum {
         Some(successor)
     }
 
+    /// Gives up the leadership if another voter can take it at once. Returns that voter. It is drawn, because a witness would
+    /// hand the leadership on.
+    pub fn resign_for_any(&self) -> Option<NodeId> {
+        let successors = self.0.raft.borrow().successors(clocks());
+        let successor = successors[(random_u64() as usize).checked_rem(successors.len())?];
+        self.tell(Input::HandOver(successor));
+        Some(successor)
+    }
+
     /// The voters other than the leader, with their addresses.
     pub fn other_voters(&self) -> Vec<(NodeId, Address)> {
         let raft = self.0.raft.borrow();

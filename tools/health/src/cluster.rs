@@ -64,9 +64,9 @@ const SYMPTOMS: &[(Kind, &str, &str)] = &[
         "A leader lacked these records, as after an unclean election or with a disk from a snapshot. Read them with `flowstone log dump`, produce those that you need again, and remove the directory.",
     ),
     (
-        Kind::ClockJump,
+        Kind::WrongClock,
         "clocks",
-        "Retention ignores the jump for an hour, and for as long as the active controller's clock differs. Compare `date` on the nodes, and correct the wrong clock. After a downtime of more than a day, this ends by itself.",
+        "Compare `date` on the nodes, and correct the wrong clock. Retention ignores a jump for an hour, and for as long as the active controller's clock is earlier. After a downtime of more than a day, a jump ends by itself.",
     ),
     (
         Kind::Restarts,

@@ -1,11 +1,11 @@
 //! DescribeLogDirs (key 35): the log directories, their free space, and the logs in them.
 
 use super::handler::{Call, Changes, Handler, Questions, Refused, Respond};
-use crate::cluster::{health, kept_logs};
+use crate::cluster::{clock, health, kept_logs};
 use crate::network::connected;
 use crate::tiered_status;
 use flowstone_base::refusal::Refusal;
-use flowstone_runtime::{IoInterface, clock_jump, io_in_use, now};
+use flowstone_runtime::{IoInterface, io_in_use, now};
 use flowstone_shard::shard::Shard;
 use flowstone_shard::stages::Times;
 use flowstone_store::{Damage, Log};
@@ -53,6 +53,7 @@ impl Respond for DescribeLogDirsRequest {
             let mut symptoms = symptoms(shard).await;
             broken_dirs = health::check(broker, &mut symptoms).await;
             symptoms.all.extend(saved_records(shard, &broken_dirs).await);
+            symptoms.all.extend(clock::symptom(broker).await);
             response = symptoms.answer(response);
         }
         if TieredStatus::is_asked(&request)
@@ -160,7 +161,6 @@ async fn symptoms(shard: &Rc<Shard>) -> Symptoms {
     all.sort_by_key(|it| (it.kind, it.subject.clone(), it.age_seconds));
     all.dedup_by(|a, b| (a.kind, &a.subject) == (b.kind, &b.subject));
     all.push(io_choice(shard.node.id.0));
-    all.extend(jumped_clock(shard.node.id.0));
     Symptoms { all, times: times.report(), slow, ..Symptoms::default() }
 }
 
@@ -216,16 +216,6 @@ async fn traffic(shard: &Rc<Shard>) -> Traffic {
         sum.bytes_out += counters.bytes_out;
     }
     Traffic { topics: sums.into_values().collect(), ..Traffic::default() }
-}
-
-fn jumped_clock(broker: i32) -> Option<Symptom> {
-    let minutes = clock_jump()?.as_secs() / 60;
-    Some(Symptom {
-        kind: Kind::ClockJump as i8,
-        subject: format!("broker {broker}"),
-        text: format!("its clock has jumped ahead by {} h {} min", minutes / 60, minutes % 60),
-        ..Symptom::default()
-    })
 }
 
 fn io_choice(broker: i32) -> Symptom {

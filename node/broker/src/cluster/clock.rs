@@ -1,10 +1,12 @@
 //! Checks the wall clock against the node's last run, and against the clock of the active controller.
 //!
 //! Followers adopt the log start of their leader. So one broker that believes a wrong clock deletes the records of all replicas.
+//! The active controller has no other clock to compare with, so it resigns if its own has jumped.
 //! This file only gathers evidence. [`guarded_clock`] decides by which time ages are judged.
 
 use super::stored_clock::StoredClock;
 use crate::broker::Broker;
+use flowstone_base::node::CONTROLLER_SHARD;
 use flowstone_config::Config;
 use flowstone_log::names;
 use flowstone_quorum::MetadataQuorum;
@@ -13,6 +15,7 @@ use flowstone_runtime::{
     wall_clock,
 };
 use flowstone_types::Timestamp;
+use flowstone_wire::symptoms::{Kind, Symptom};
 use std::cell::Cell;
 use std::future::ready;
 use std::path::{Path, PathBuf};
@@ -26,6 +29,8 @@ const DOWNTIME_MS_MAX: i64 = 24 * 3_600_000;
 const STORE_EVERY: Duration = Duration::from_hours(1);
 /// How often a clock that has jumped is stored, and compared with the active controller's.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
+/// An active controller whose clock has jumped resigns after this time. So it can try several times before it believes the jump.
+const RESIGN_AFTER: Duration = Duration::from_mins(10);
 
 fn path(config: &Config) -> PathBuf {
     Path::new(&config.metadata_dir).join(names::CLOCK)
@@ -79,6 +84,8 @@ pub fn start(broker: &Rc<Broker>, quorum: &MetadataQuorum) {
     let stored = Rc::new(Cell::new(StoredClock::new(guarded_clock())));
     spawn(keep_stored(path(&broker.node.config), Rc::clone(&stored)));
     spawn(keep_comparing(Rc::clone(broker), quorum.clone(), stored));
+    spawn(resign_after_jumps(quorum.clone()));
+    spawn(warn_of_later_controller(quorum.clone()));
 }
 
 /// Stores the time that is believed. With the wall clock, a second start would trust a wrong clock.
@@ -113,6 +120,64 @@ async fn keep_comparing(broker: Rc<Broker>, quorum: MetadataQuorum, stored: Rc<C
             Lead::Behind => {}
         }
     }
+}
+
+/// Lets another voter lead, whose clock then confirms or contradicts the jump.
+async fn resign_after_jumps(quorum: MetadataQuorum) {
+    let mut unchecked_for = Duration::ZERO;
+    loop {
+        sleep(COMPARE_EVERY).await;
+        let is_unchecked = quorum.is_active() && !quorum.is_stopping() && clock_jump().is_some();
+        unchecked_for = if is_unchecked { unchecked_for + COMPARE_EVERY } else { Duration::ZERO };
+        if unchecked_for >= RESIGN_AFTER
+            && let Some(successor) = quorum.resign_for_any()
+        {
+            info!(
+                "the clock of this active controller has jumped ahead: resigning, to compare it with the clock of voter {successor}"
+            );
+            unchecked_for = Duration::ZERO;
+        }
+    }
+}
+
+async fn warn_of_later_controller(quorum: MetadataQuorum) {
+    let mut was_later = false;
+    loop {
+        sleep(COMPARE_EVERY).await;
+        let lead = controller_lead(&quorum);
+        if let Some(lead) = lead.filter(|_| !was_later) {
+            warn!(
+                minutes = lead.as_secs() / 60,
+                "the clock of the active controller is ahead of this node's. Correct the wrong clock: retention deletes new records on a node whose clock is ahead"
+            );
+        }
+        was_later = lead.is_some();
+    }
+}
+
+/// How far the active controller's clock is ahead of this node's at least, if that is more than a small step.
+fn controller_lead(quorum: &MetadataQuorum) -> Option<Duration> {
+    let (_, appended) = quorum.last_append_of_other_leader()?;
+    let wall = wall_clock();
+    let is_behind = lead_over(appended, wall, wall) == Lead::Behind;
+    is_behind.then(|| Duration::from_millis(appended.0.abs_diff(wall.0)))
+}
+
+/// What `flowstone doctor` says about the clocks, if anything.
+pub async fn symptom(broker: &Rc<Broker>) -> Option<Symptom> {
+    let (what, by) = if let Some(jump) = clock_jump() {
+        ("its clock has jumped ahead", jump)
+    } else {
+        let ask = |broker: &Rc<Broker>| ready(broker.quorum().replica().and_then(controller_lead));
+        ("its clock is behind the active controller's", broker.call(CONTROLLER_SHARD, ask).await?)
+    };
+    let minutes = by.as_secs() / 60;
+    Some(Symptom {
+        kind: Kind::WrongClock as i8,
+        subject: format!("broker {}", broker.node.id),
+        text: format!("{what} by {} h {} min", minutes / 60, minutes % 60),
+        ..Symptom::default()
+    })
 }
 
 /// How this node's clock differs from the controller's.

@@ -34,8 +34,8 @@ pub enum Kind {
     InvalidRecords = 10,
     /// Producers send more than a log directory can flush.
     FlushLimit = 11,
-    /// The broker's clock has jumped ahead, and is not believed yet.
-    ClockJump = 20,
+    /// The broker's clock has jumped ahead and is not believed yet, or is behind the active controller's.
+    WrongClock = 20,
     /// A follower has saved committed records before it truncated its log.
     SavedRecords = 21,
 }

@@ -7,6 +7,7 @@ use flowstone_runtime::{sleep, wall_clock};
 use flowstone_simulator::client::list_offsets_request;
 use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, Member, ONE_REPLICA, SHORT_SESSIONS};
 use flowstone_wire::ErrorCode;
+use flowstone_wire::symptoms::Kind;
 
 const HOUR_MS: i64 = 3_600_000;
 /// Longer than the default retention.
@@ -19,6 +20,12 @@ impl Cluster {
         let request = list_offsets_request("t", 0, -2);
         let listed = self.have_done(1, &request, |it| it.topics[0].partitions[0].error_code);
         listed.await.topics[0].partitions[0].offset
+    }
+
+    /// What a broker tells `doctor` about its clock.
+    async fn clock_symptom(&self, broker: i32) -> Option<String> {
+        let mut all = self.symptoms(broker).await.all.into_iter();
+        all.find(|it| it.kind == Kind::WrongClock as i8).map(|it| it.text)
     }
 
     /// Stops the nodes, sets their clocks ahead, and starts them again.
@@ -52,6 +59,43 @@ fn brokers_that_were_off_for_a_month_believe_their_clocks_at_once() {
     Cluster::with(async |cluster| {
         cluster.restart_ahead(&cluster.members, MONTH_MS).await;
         assert_eq!(cluster.log_start().await, 1);
+        assert_eq!(cluster.clock_symptom(4).await, None);
+    });
+}
+
+#[test]
+fn an_active_controller_with_a_wrong_clock_is_reported_and_deletes_nothing() {
+    Cluster::combined(&["metadata.max.idle.interval.ms=5000\n"], async |cluster| {
+        let active = cluster.controller().await.unwrap();
+        let other = active % 6 + 1;
+        cluster.place("t", &[active, other]).await;
+        cluster.control.set_wall_clock_skew(cluster.node(active).machine, MONTH_MS);
+        sleep(SETTLED).await;
+        assert!(
+            cluster.clock_symptom(other).await.unwrap().contains("behind the active controller's")
+        );
+        sleep(Duration::from_mins(62)).await;
+        assert_eq!(cluster.led().await.0, active);
+        let listed = cluster.ask(active, 1, &list_offsets_request("t", 0, -2)).await;
+        assert_eq!(listed.topics[0].partitions[0].offset, 0);
+        assert!(cluster.clock_symptom(active).await.unwrap().contains("jumped ahead"));
+        assert_eq!(cluster.clock_symptom(other).await, None);
+    });
+}
+
+#[test]
+fn an_active_controller_resigns_only_for_a_jump_and_believes_it_if_its_successor_agrees() {
+    Cluster::combined(&["metadata.max.idle.interval.ms=5000\n"], async |cluster| {
+        let active = cluster.controller().await.unwrap();
+        sleep(Duration::from_mins(11)).await;
+        assert_eq!(cluster.controller().await, Some(active));
+        for member in &cluster.members {
+            cluster.control.set_wall_clock_skew(member.machine, MONTH_MS);
+        }
+        sleep(Duration::from_mins(11)).await;
+        for member in &cluster.members {
+            assert_eq!(cluster.clock_symptom(member.id).await, None);
+        }
     });
 }
 
