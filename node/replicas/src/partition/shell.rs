@@ -257,7 +257,7 @@ impl Shell {
                 }
                 Effect::StartAt { base, log_start } => {
                     let is_lower = self.log().is_some_and(|log| base < log.log_start());
-                    disk_work = self.start_at(base, log_start, is_lower);
+                    disk_work = self.start_at(base, log_start, is_lower.then_some(log_start));
                 }
                 Effect::StoreTombstoneState(state) => {
                     disk_work =
@@ -266,8 +266,7 @@ impl Shell {
                 Effect::CopyAgain(why) => {
                     self.with_log(|log| log_copy_again(log, why));
                     self.note_truncation();
-                    let loses_committed = why != WhyCopyAgain::MayLackTombstones;
-                    disk_work = self.start_at(Offset::ZERO, Offset::ZERO, loses_committed);
+                    disk_work = self.start_at(Offset::ZERO, Offset::ZERO, why.lost_from());
                 }
             }
         }
@@ -388,10 +387,16 @@ impl Shell {
         self.log().is_some_and(|log| log.has_committed_from(offset))
     }
 
-    fn start_at(&self, base: Offset, log_start: Offset, loses_committed: bool) -> Option<DiskWork> {
+    /// The leader lacks committed records from `lost_from` on.
+    fn start_at(
+        &self,
+        base: Offset,
+        log_start: Offset,
+        lost_from: Option<Offset>,
+    ) -> Option<DiskWork> {
         let skipped = self.skipped.take();
         self.disk_work(async move |work, log| {
-            truncated::save(work, log, log_start, loses_committed).await;
+            truncated::save(work, log, lost_from.unwrap_or(log_start), lost_from.is_some()).await;
             match skipped.map(|it| *it) {
                 Some((part, producers)) => log.start_behind(part, producers).await,
                 None => log.start_at(base, log_start).await,
@@ -553,10 +558,10 @@ fn log_copy_again(log: &Log, why: WhyCopyAgain) {
         WhyCopyAgain::MayLackTombstones => {
             "compacted replica that is not in sync: it may have missed tombstones that its leader has removed"
         }
-        WhyCopyAgain::DivergesInTieredStorage => {
+        WhyCopyAgain::DivergesInTieredStorage { .. } => {
             "tiered replica whose leader lacks committed records: it diverges below its local start"
         }
-        WhyCopyAgain::MayLackReplacedRecords => {
+        WhyCopyAgain::MayLackReplacedRecords { .. } => {
             "compacted replica whose leader lacks committed records: it may have removed records that these replaced"
         }
     };

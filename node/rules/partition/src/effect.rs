@@ -59,9 +59,27 @@ pub enum WhyCopyAgain {
     MayLackTombstones,
     /// The uncleanly elected leader lacks committed records. Here they may have replaced older records, which the leader
     /// still has.
-    MayLackReplacedRecords,
+    MayLackReplacedRecords {
+        /// The first offset that the leader lacks.
+        from: Offset,
+    },
     /// The uncleanly elected leader diverges below the local start, where the state of the producers is unknown.
-    DivergesInTieredStorage,
+    DivergesInTieredStorage {
+        /// The first offset that the leader lacks.
+        from: Offset,
+    },
+}
+
+impl WhyCopyAgain {
+    /// The offset from which the leader lacks committed records, if it does. The leader has the earlier ones.
+    pub const fn lost_from(self) -> Option<Offset> {
+        match self {
+            Self::MayLackTombstones => None,
+            Self::MayLackReplacedRecords { from } | Self::DivergesInTieredStorage { from } => {
+                Some(from)
+            }
+        }
+    }
 }
 
 /// Why appended records are not acknowledged.

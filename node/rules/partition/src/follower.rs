@@ -519,10 +519,10 @@ impl<A, W> Replica<A, W> {
         let loses_copies =
             self.rules.is_rewritten && to < self.high_watermark && self.log.start > Offset::ZERO;
         if loses_copies || to < self.compacted.below {
-            return self.copy_again(WhyCopyAgain::MayLackReplacedRecords, effects);
+            return self.copy_again(WhyCopyAgain::MayLackReplacedRecords { from: to }, effects);
         }
         if to < self.compacted.remote_end {
-            return self.copy_again(WhyCopyAgain::DivergesInTieredStorage, effects);
+            return self.copy_again(WhyCopyAgain::DivergesInTieredStorage { from: to }, effects);
         }
         if to < self.log.start {
             // The new end is below the log start: the uncleanly elected leader never had the records that were

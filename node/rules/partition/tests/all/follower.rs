@@ -384,7 +384,8 @@ fn offsets_of_groups_are_copied_whole_from_an_unclean_leader() {
     for leader_end in [2, 5] {
         let mut sut = following_a_coordinator();
         sut.fetched(&sut.position(), &Fetched { log_start: Offset(4), ..nothing(10) });
-        let begin = Effect::CopyAgain(WhyCopyAgain::MayLackReplacedRecords);
+        let from = Offset(leader_end);
+        let begin = Effect::CopyAgain(WhyCopyAgain::MayLackReplacedRecords { from });
         let effects = sut.fetched(&sut.position(), &diverging(4, leader_end));
         assert_eq!(effects, [begin, Effect::HighWatermark(Offset(0))]);
     }
@@ -478,7 +479,7 @@ fn an_unfinished_copy_of_a_compacted_log_begins_again_with_another_leader() {
 /// A key had a value at offset 1, which the value at 6 has replaced here. The uncleanly elected leader has only the first.
 #[test]
 fn a_compacted_log_is_copied_whole_from_a_leader_that_lacks_its_records() {
-    let whole = Effect::CopyAgain(WhyCopyAgain::MayLackReplacedRecords);
+    let whole = Effect::CopyAgain(WhyCopyAgain::MayLackReplacedRecords { from: Offset(5) });
     for (compacted_below, effect) in [(5, Effect::Truncate(Offset(5))), (7, whole)] {
         let mut sut = Sut::following();
         sut.fetched(&sut.position(), &nothing(10));
@@ -507,7 +508,7 @@ fn a_follower_skips_tiered_records_and_never_ends_among_them() {
     sut.replica.skip_tiered(asked.leader_epoch, log_start, base, &mut effects);
     assert_eq!(effects, [Effect::StartAt { base, log_start }, Effect::HighWatermark(base)]);
 
-    let whole = Effect::CopyAgain(WhyCopyAgain::DivergesInTieredStorage);
+    let whole = Effect::CopyAgain(WhyCopyAgain::DivergesInTieredStorage { from: Offset(5) });
     for (remote_end, effect) in [(5, Effect::Truncate(Offset(5))), (6, whole)] {
         let mut sut = Sut::following();
         sut.fetched(&sut.position(), &nothing(10));

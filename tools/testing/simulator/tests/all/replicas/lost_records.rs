@@ -8,6 +8,7 @@ use super::requests::records_in;
 use flowstone_log::names;
 use flowstone_runtime::{fs, sleep};
 use flowstone_simulator::client::elect_request;
+use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, SHORT_SESSIONS};
 use flowstone_wire::ErrorCode;
 use flowstone_wire::symptoms::Kind;
 
@@ -90,6 +91,34 @@ fn followers_save_the_committed_records_that_a_disk_from_a_snapshot_lacks() {
             cluster.node(id).on_disk(control, async move { fs::remove_dir_all(&dir).await }).await;
             assert!(cluster.saved_dirs(id).await.is_empty());
         }
+    });
+}
+
+#[test]
+fn a_compacted_replica_that_is_copied_again_saves_only_what_its_leader_lacks() {
+    Cluster::with_properties(&[SHORT_SESSIONS, EAGER_CLEANER], async |cluster| {
+        let control = &cluster.control;
+        cluster.place("t", &[4, 5]).await;
+        assert!(cluster.configure(2, "cleanup.policy", "compact").await);
+        assert!(cluster.configure(2, "min.insync.replicas", "1").await);
+        cluster.node(4).allow_loss("t");
+        cluster.node(5).stop(control).await;
+        for _ in 0..2 {
+            let stored =
+                cluster.produce_record(cluster.addresses[3], Some(b"key"), Some(b"value"), -1);
+            assert_eq!(stored.await, Some(ErrorCode::None));
+        }
+        cluster.until("it is compacted", async |it| it.keyed_offsets("t").await == [2]).await;
+        cluster.node(4).stop(control).await;
+        cluster.node(5).boot(control);
+        sleep(Duration::from_secs(5)).await;
+        cluster.ask(5, 2, &elect_request("t", 0).with_election_type(1)).await;
+        cluster.node(4).boot(control);
+        cluster.until("both are in sync", async |it| it.led().await.1.len() == 2).await;
+        let [dir] = &cluster.saved_dirs(4).await[..] else { panic!("one copy") };
+        let segment = dir.join("00000000000000000001.log");
+        let saved = records_in(&control.image(cluster.node(4).machine).read(&segment).into());
+        assert_eq!(saved.iter().map(|it| it.offset.0).collect::<Vec<_>>(), [2]);
     });
 }
 
