@@ -104,7 +104,9 @@ pub const RESERVE: &str = "flowstone-reserve";
 /// Begins the name of a journal's file (our own: see [`crate::journal`]); a number follows.
 pub const JOURNAL: &str = "flowstone-journal-";
 /// An empty directory in each log directory that has a journal. Apache Kafka refuses to start beside it, and prints its name.
-pub const JOURNAL_MARKER: &str = "flowstone-has-a-journal-so-start-and-stop-flowstone-before-kafka";
+/// The name has a version, because 0.5.0 does not remove the directory.
+pub const JOURNAL_MARKER: &str =
+    "flowstone-has-a-journal-so-start-and-stop-flowstone-0.6-or-later-before-kafka";
 /// Ends the name of a partition directory that waits for its removal.
 pub const DELETE_DIR: &str = "-delete";
 /// Ends the name of the copy of a partition directory that moves to another log directory (KIP-113).
