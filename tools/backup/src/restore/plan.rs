@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use flowstone_client::{Error, Network};
-use flowstone_plan::{Difference, Log, Subject, TopicState, differences};
+use flowstone_plan::{Difference, Effect, Log, Subject, TopicState, differences};
 use flowstone_wire::{ErrorCode, hyphenated};
 
 use super::Target;
 use super::acls::Authorizer;
 use super::check::{Plan, Stage};
-use crate::{Acl, CommandError, Entry, abridged};
+use crate::{Acl, CommandError, Entry, PartitionKey, abridged};
 
 /// The timestamp of ListOffsets for the start of a log.
 const EARLIEST: i64 = -2;
@@ -27,6 +27,7 @@ impl<N: Network> Target<'_, N> {
         for plan in plans.iter_mut().filter(|it| it.takes_records()) {
             let (mut before, mut after, unverified) = self.states(plan).await;
             self.name_deleted_records(plan);
+            rows.extend(self.emptied_by_until(plan, &after));
             let has_original = self.read_original(plan, &mut before).await?;
             if let Some(authorizer) = &authorizer {
                 plan.acls =
@@ -79,6 +80,36 @@ impl<N: Network> Target<'_, N> {
                 abridged(&left_out)
             ));
         }
+    }
+
+    /// A row that needs consent for each partition whose records before `--until` are all deleted ones. The operator may have
+    /// chosen that time to undo the deletion.
+    fn emptied_by_until(&self, plan: &Plan<'_>, restored: &TopicState) -> Vec<Difference> {
+        if self.options.end_of(plan.topic).is_none() {
+            return Vec::new();
+        }
+        let row = |key: PartitionKey| {
+            let first = Entry::sum(&self.manifest.partition(key).entries)?.from;
+            let Log { start, end, .. } = restored.logs[&key.index];
+            (first < end && start == end).then(|| Difference {
+                topic: plan.name.to_owned(),
+                subject: Subject::LogStart(key.index),
+                before: Some(first.to_string()),
+                after: Some(start.to_string()),
+                effect: Effect::Loses,
+                offsets: Some(end - first),
+                needs_consent: true,
+            })
+        };
+        let rows: Vec<Difference> =
+            self.manifest.keys_of(plan.generation).filter_map(row).collect();
+        if !rows.is_empty() {
+            self.host.warn(format!(
+                "{} would have partitions without records: its source has deleted all their records before --until. Add --with-deleted to restore them",
+                plan.name
+            ));
+        }
+        rows
     }
 
     pub(super) fn is_source(&self) -> bool {

@@ -553,6 +553,22 @@ def test_deleted_records_come_back_only_on_request(admin, name, place, start, ke
         assert values(admin, topic) == ["first", "second", "third"]
 
 
+@pytest.mark.parametrize("start", [2, 3])
+def test_a_restore_at_a_time_asks_if_the_source_has_deleted_all_earlier_records(admin, name, place, start):
+    do(admin, f"topics create {name} -p 2")
+    produce(admin, name, [json.dumps({"value": str(second), "timestamp": second * 1000}) for second in (1, 2, 4)], "-f json")
+    do(admin, f"backup run {place} --once --topics {name}")
+    do(admin, f"topics trim {name} -p 0 --before {start} --yes")
+    do(admin, f"backup run {place} --once --topics {name}")
+    delete(admin, name)
+    restore = f"backup restore {place} {name} --until 1970-01-01T00:00:0"
+    assert "would have partitions without records" in admin.fails(f"{restore}3Z", 1)
+    assert name not in do(admin, "topics list")
+    assert any(row["needs_consent"] for row in admin(f"{restore}5Z --dry-run")) == (start == 3)
+    do(admin, f"{restore}3Z --with-deleted")
+    assert values(admin, name) == ["1", "2"]
+
+
 def test_a_cluster_without_topics_is_backed_up(new_broker, place):
     command = Command(new_broker().start().bootstrap, "--timeout", "60s")
     assert "the cluster has no topics" in command.fails(f"backup run {place} --once", 0)

@@ -27,7 +27,8 @@ The target must be Flowstone, and must not have the topic, except from `flowston
 After a failure, the same command continues.
 Records that the source had deleted come back only with --with-deleted or --as. The command prints their offsets.
 It asks if it would give a right that the cluster does not give now, if the backup could not read ACLs or
-groups, if the cluster's registry has other schemas, or if --until would give a compacted topic keys that it did not have.";
+groups, if the cluster's registry has other schemas, if --until would give a compacted topic keys that it did not have,
+or if the source has deleted all records of a partition before --until.";
 
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
