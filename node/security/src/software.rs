@@ -37,6 +37,12 @@ impl Software {
         }
         self.is_librdkafka()
     }
+
+    /// Whether its consumers know the leader epoch of their position, and find a truncation by it (KIP-320). Other clients
+    /// may commit an outdated epoch: Sarama repeats the one that it has fetched at its start.
+    pub fn tracks_leader_epochs(&self) -> bool {
+        matches!(&*self.name, "apache-kafka-java" | "kgo") || self.may_be_librdkafka_since([2, 1])
+    }
 }
 
 #[cfg(test)]
@@ -60,6 +66,19 @@ mod tests {
                 it.is_flowstone_command(),
             ];
             assert_eq!(got, want, "{name} {version}");
+        }
+    }
+
+    #[test]
+    fn only_known_clients_track_leader_epochs() {
+        for (name, version, want) in [
+            ("apache-kafka-java", "4.3.1", true),
+            ("librdkafka", "2.1.0", true),
+            ("librdkafka", "2.0.2", false),
+            ("sarama", "1.46.0", false),
+        ] {
+            let it = Software { name: name.to_owned(), version: version.to_owned() };
+            assert_eq!(it.tracks_leader_epochs(), want, "{name} {version}");
         }
     }
 }

@@ -107,7 +107,7 @@ extensions! {
     UNCLEAN_EPOCH = 10_001, "PartitionRecord and PartitionChangeRecord",
         "For a tiered topic: the leader epoch of the last unclean election.";
     COMMITTED_IN_EPOCH = 10_000, "OffsetCommitValue",
-        "For a topic that is not flushed: the partition's leader epoch at the commit.";
+        "For a topic that is not flushed: the leader epoch in which the committed position was valid.";
     INSPECTED_EPOCH = 10_100, "RegisterBrokerRecord",
         "The broker epoch that a repair of the metadata has found on the broker's disks.";
 }

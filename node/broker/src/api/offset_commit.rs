@@ -95,7 +95,7 @@ fn check(
         retention_ms: request.retention_time_ms,
         topics: topics.filter_map(|(topic, asked)| existing((*topic).ok()?, asked)).collect(),
     };
-    recovered_ends::add_epochs(&broker.view, &mut commit.topics);
+    recovered_ends::add_epochs(&broker.view, client, &mut commit.topics);
     (commit, unanswered(&meant, request))
 }
 

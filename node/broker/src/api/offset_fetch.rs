@@ -59,13 +59,23 @@ impl Respond for OffsetFetchRequest {
         let left_out: Vec<_> =
             groups.iter_mut().map(|group| take_out(&image, version, &may, group)).collect();
         let fetches = groups.iter().map(|group| fetch(&image, group, require_stable)).collect();
-        let results = fetch_all(broker, fetches).await;
+        let mut results = fetch_all(broker, fetches).await;
         let found_topics = results.iter().flatten().flatten();
         permissions
             .foresee(found_topics.map(|topic| {
                 Question::new(AclOperation::Describe, AclResource::Topic, &topic.name)
             }))
             .await;
+        for (group, result) in groups.iter().zip(&mut results) {
+            // A request for all offsets comes from a tool, which must also work while a partition is offline.
+            if group.topics.is_some()
+                && let Ok(topics) = result
+                && let Err(error) =
+                    recovered_ends::guard_until_election(&broker.view, client, topics)
+            {
+                *result = Err(error);
+            }
+        }
         let groups = groups.into_iter().zip(results).zip(left_out);
         let groups = groups.map(|((group, result), left_out)| match result {
             Ok(mut topics) => {

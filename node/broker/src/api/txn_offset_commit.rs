@@ -121,7 +121,7 @@ async fn commit(
     if request.group_id.is_empty() {
         return Err(ErrorCode::InvalidGroupId);
     }
-    recovered_ends::add_epochs(&broker.view, &mut topics);
+    recovered_ends::add_epochs(&broker.view, client, &mut topics);
     let version = client.version;
     let producer = calls::producer(request.producer_id, request.producer_epoch);
     let writer = Writer {

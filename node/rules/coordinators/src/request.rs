@@ -293,7 +293,7 @@ pub struct Commit {
     pub offset: i64,
     /// Epoch of the last record read. -1 if it is unknown.
     pub leader_epoch: i32,
-    /// The partition's present leader epoch, if its log can lose its end. It is stored, and returned with the offset.
+    /// The leader epoch in which the position was valid, if the log can lose its end. It is stored, and returned with the offset.
     pub in_epoch: Option<LeaderEpoch>,
     /// The client's own note.
     pub metadata: Option<String>,

@@ -7,11 +7,16 @@ use super::cluster::Cluster;
 use super::requests::ONE_COORDINATOR;
 use super::share_consumer::{Session, ShareConsumer, start_offset};
 use flowstone_runtime::{File, OpenOptions, sleep};
-use flowstone_simulator::client::offset_fetch_request;
+use flowstone_simulator::client::{Client, commit_request, offset_fetch_request};
 use flowstone_simulator::scenarios::cluster::{Member, ONE_REPLICA, SHORT_SESSIONS};
 use flowstone_simulator::share_requests::ACCEPT;
+use flowstone_wire::messages::ApiVersionsRequest;
+use flowstone_wire::{ErrorCode, string};
 
 const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
+/// A client that tracks leader epochs, and one that does not.
+const JAVA: &str = "apache-kafka-java";
+const SARAMA: &str = "sarama";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Failure {
@@ -93,6 +98,34 @@ impl Cluster {
         }
     }
 
+    /// A connection of this client to the group's coordinator.
+    async fn connect_with(&self, software: &str) -> Client {
+        let coordinator = self.coordinator().await.unwrap();
+        let mut client = self.connect(self.members[coordinator].id).await;
+        let request = ApiVersionsRequest::default()
+            .with_client_software_name(string(software))
+            .with_client_software_version(string("1.0"));
+        client.ask(3, &request).await.unwrap();
+        client
+    }
+
+    /// The group's offset and its leader epoch, as this client gets them. `None` if it must wait.
+    async fn position(&self, software: &str) -> Option<(i64, i32)> {
+        let mut client = self.connect_with(software).await;
+        let response = client.ask(5, &offset_fetch_request("g", "t", 0)).await.unwrap();
+        if response.error_code == ErrorCode::CoordinatorLoadInProgress as i16 {
+            return None;
+        }
+        let found = &response.topics[0].partitions[0];
+        Some((found.committed_offset, found.committed_leader_epoch))
+    }
+
+    /// The leader epoch of the last record.
+    async fn last_epoch(&self) -> i32 {
+        let records = self.fetch("t").await.records.unwrap();
+        flowstone_batch::batches(&records).last().unwrap().unwrap().1.leader_epoch.0
+    }
+
     async fn group_offset(&self) -> i64 {
         let fetched =
             self.have_done(5, &offset_fetch_request("g", "t", 0), |it| it.error_code).await;
@@ -114,6 +147,59 @@ fn a_group_continues_at_the_first_record_that_arrives_after_a_loss() {
                 sleep(Duration::from_secs(5)).await;
             }
             assert_eq!(cluster.group_offset().await, 5, "{failure:?}: a later commit stays");
+        });
+    }
+}
+
+#[test]
+fn before_the_election_a_consumer_gets_an_epoch_or_waits_but_not_after_a_controlled_shutdown() {
+    Failure::OnlyReplica.play(async |cluster| {
+        let control = &cluster.control;
+        let broker = cluster.node(4);
+        cluster.store_offset(4).await;
+        let epoch = cluster.last_epoch().await;
+        assert_eq!(cluster.position(SARAMA).await, Some((4, -1)));
+
+        broker.stop(control).await;
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(cluster.position(SARAMA).await, Some((4, -1)));
+        assert_eq!(cluster.position(JAVA).await, Some((4, -1)));
+        broker.boot(control);
+        sleep(Duration::from_secs(5)).await;
+
+        control.crash(broker.machine);
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(cluster.position(SARAMA).await, None);
+        assert_eq!(cluster.position(JAVA).await, Some((4, epoch)));
+        let coordinator = cluster.addresses[cluster.coordinator().await.unwrap()];
+        assert_eq!(cluster.committed(coordinator).await, Some(4), "a tool does not wait");
+        broker.boot(control);
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(cluster.position(SARAMA).await, Some((4, -1)));
+    });
+}
+
+#[test]
+fn a_lost_position_that_is_committed_after_the_loss_is_lowered() {
+    for failure in Failure::ALL {
+        failure.play(async move |cluster| {
+            cluster.store_offset(1).await;
+            let old = cluster.last_epoch().await;
+            let first_new = failure.happen(cluster).await;
+            let new = cluster.last_epoch().await;
+            for (software, epoch, expected) in
+                [(JAVA, old, first_new), (JAVA, new, 4), (JAVA, -1, 4), (SARAMA, old, 4)]
+            {
+                let mut request = commit_request("g", "t", 0, 4);
+                request.topics[0].partitions[0].committed_leader_epoch = epoch;
+                let response = cluster.connect_with(software).await.ask(8, &request).await.unwrap();
+                assert_eq!(response.topics[0].partitions[0].error_code, 0);
+                assert_eq!(
+                    cluster.group_offset().await,
+                    expected,
+                    "{failure:?} {software} {epoch}"
+                );
+            }
         });
     }
 }
