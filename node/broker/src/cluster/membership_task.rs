@@ -131,8 +131,9 @@ async fn open_logs(broker: &Rc<Broker>, quorum: &MetadataQuorum) {
         let broker = Rc::clone(broker);
         tier.follow_topics(quorum, move || !broker.membership().is_replaced.get()).await;
     }
+    let new = recovered_logs::without_directory(broker);
     quorum_task::open_logs(broker).await;
-    recovered_logs::find(broker).await;
+    recovered_logs::find(broker, new).await;
     spawn(quorum.clone().bypass_hanging_disk());
 }
 

@@ -8,26 +8,46 @@ use flowstone_controller::messages::RecoveredLog;
 use flowstone_log::Durability;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_store::{Log, LogDir};
-use flowstone_types::NodeId;
+use flowstone_types::{NodeId, PartitionId};
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// The most logs in one heartbeat: about 3 MB, and well within the limit on the elements of a request.
 const REPORTED_MAX: usize = 100_000;
 
-/// Finds the logs that no other broker leads. They have just been opened, and no client is served yet.
-pub async fn find(broker: &Broker) {
+/// This broker's replicas that have no directory. Call it before the logs are opened.
+pub fn without_directory(broker: &Broker) -> BTreeSet<PartitionId> {
+    let node = &broker.node;
+    let mut missing = BTreeSet::new();
+    for topic in broker.view.image().topics.iter() {
+        for (index, _) in topic.partitions().filter(|(_, it)| it.replicas.contains(&node.id)) {
+            if !node.dirs.iter().any(|dir| dir.holds(&topic.name, index)) {
+                missing.insert(PartitionId { topic: topic.id, index });
+            }
+        }
+    }
+    missing
+}
+
+/// Finds the logs that no other broker leads. They have just been opened, and no client is served yet. The `new` ones had no directory.
+pub async fn find(broker: &Broker, new: BTreeSet<PartitionId>) {
     if broker.node.dirs.iter().all(LogDir::was_clean) {
         return;
     }
     let weak = broker.membership().last_run.borrow().as_ref().map(|run| run.except.clone());
+    let new = Arc::new(new);
     let of_shard = move |broker: Rc<Broker>| {
         let image = broker.view.image();
         let recovered = |log: &Log| {
             let id = log.id();
             let was_weak = weak.as_ref().is_some_and(|topics| topics.contains(&id.topic));
             let may_lack_records = was_weak || log.config().durability != Durability::Flushed;
-            let partition = image.topics.partition(id).filter(|_| may_lack_records)?;
+            // Such a log continues behind its remote records, so its end of 0 tells nothing.
+            let continues_later = log.config().is_tiered && new.contains(&id);
+            let partition =
+                image.topics.partition(id).filter(|_| may_lack_records && !continues_later)?;
             [NodeId::NONE, broker.node.id].contains(&partition.leader).then(|| RecoveredLog {
                 topic_id: id.topic,
                 partition_index: id.index,
