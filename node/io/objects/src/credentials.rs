@@ -82,6 +82,7 @@ impl Renewed {
         Box::pin(async move {
             sleep_until(self.earliest.get()).await;
             let lease = self.origin.lease().await;
+            let lease = lease.and_then(|lease| lease.credentials.check().map(|()| lease));
             self.earliest.set(now().after(INTERVAL_MIN));
             self.due.set(now().after(lease.as_ref().map_or(RETRY_AFTER, |lease| lease.length)));
             let mut current = self.current.borrow_mut();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_tls::{hex, hmac_sha256, sha256};
+use flowstone_tls::{check_secret, hex, hmac_sha256, sha256};
 use flowstone_types::Timestamp;
 
 use crate::Credentials;
@@ -23,7 +23,19 @@ pub struct Request<'a> {
     pub body_sha256: Option<[u8; 32]>,
 }
 
-/// All headers of a signed request but `Host`.
+impl Credentials {
+    /// Refuses a secret with which the FIPS module does not sign.
+    pub fn check(&self) -> Result<(), String> {
+        check_secret(&self.first_key()).map_err(|why| format!("the secret access key: {why}"))
+    }
+
+    /// The key from which the signing key of a day is derived.
+    fn first_key(&self) -> Vec<u8> {
+        format!("AWS4{}", self.secret).into_bytes()
+    }
+}
+
+/// All headers of a signed request but `Host`. The credentials must have passed [`Credentials::check`].
 pub fn sign(
     request: &Request<'_>,
     credentials: &Credentials,
@@ -49,7 +61,7 @@ pub fn sign(
         .join("\n");
     let canonical = format!("{method}\n{path}\n{query}\n{lines}\n\n{names}\n{body}");
     let scope = [&time[..8], region, "s3", "aws4_request"];
-    let secret = format!("AWS4{}", credentials.secret).into_bytes();
+    let secret = credentials.first_key();
     let key = scope.iter().fold(secret, |key, part| hmac_sha256(&key, part.as_bytes()));
     let scope = scope.join("/");
     let id = &credentials.id;

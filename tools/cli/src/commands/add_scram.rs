@@ -8,7 +8,8 @@ use base64::Engine;
 use flowstone_config::properties::{self, Property};
 use flowstone_config::{Config, SaslMechanism, resolve_references};
 use flowstone_metadata::records::UserScramCredentialRecord;
-use flowstone_tls::fips::{self, SALT_BYTES_MIN};
+use flowstone_tls::check_secret;
+use flowstone_tls::fips::{self, SALT_BYTES_MIN, ShortSecret};
 use flowstone_tls::scram::{Credential, Mechanism, nonce};
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -45,7 +46,6 @@ impl Providers {
             let why = "the password is a reference, but the node's file is missing, or its config.providers lacks this provider";
             return Err(why.to_owned());
         }
-        flowstone_tls::check_secret(password.as_bytes()).map_err(|why| why.to_string())?;
         Ok(password)
     }
 }
@@ -70,7 +70,10 @@ pub fn of_file(
         if password.is_empty() {
             return Err(format!("line {line} refers to an empty password"));
         }
-        records.extend(mechanisms.iter().map(|it| of_password(it, &user, &password)));
+        for mechanism in &mechanisms {
+            let record = of_password(mechanism, &user, &password);
+            records.push(record.map_err(|why| format!("line {line}: {why}"))?);
+        }
     }
     Ok(records)
 }
@@ -113,12 +116,13 @@ pub fn credential(text: &str, providers: &Providers) -> Result<UserScramCredenti
     let made = match (password, salted) {
         (Some(password), _) => {
             let salt = given_salt.unwrap_or_else(|| nonce().into_bytes());
-            Credential::new(mechanism, &providers.password(password)?, &salt, iterations)
+            let password = providers.password(password)?;
+            derive(mechanism, &password, &salt, iterations).map_err(|why| why.to_string())?
         }
         (None, Some(salted)) => {
             let salt = given_salt.ok_or("saltedpassword needs salt")?;
             let salted = bytes("saltedpassword", salted)?;
-            flowstone_tls::check_secret(&salted).map_err(|why| why.to_string())?;
+            check_secret(&salted).map_err(|why| why.to_string())?;
             Credential::of_salted(mechanism, &salted, &salt, iterations)
         }
         (None, None) => return Err("password is missing".to_owned()),
@@ -127,11 +131,15 @@ pub fn credential(text: &str, providers: &Providers) -> Result<UserScramCredenti
 }
 
 /// The credential of a password, which may have any characters. `mechanism` is the name of one of [`MECHANISMS`].
-pub fn of_password(mechanism: &str, user: &str, password: &str) -> UserScramCredentialRecord {
+pub fn of_password(
+    mechanism: &str,
+    user: &str,
+    password: &str,
+) -> Result<UserScramCredentialRecord, ShortSecret> {
     let named = MECHANISMS.into_iter().find(|(known, _)| known.name() == mechanism);
     let (mechanism, number) = named.expect("a SCRAM mechanism");
     let iterations = NonZeroU32::new(ITERATIONS).expect("it is 4096");
-    record(user, number, Credential::new(mechanism, password, nonce().as_bytes(), iterations))
+    Ok(record(user, number, derive(mechanism, password, nonce().as_bytes(), iterations)?))
 }
 
 /// Whether this is a credential of that mechanism and password.
@@ -139,9 +147,20 @@ pub fn has_password(record: &UserScramCredentialRecord, mechanism: &str, passwor
     let is_it = |it: &(Mechanism, i8)| it.0.name() == mechanism && it.1 == record.mechanism;
     let iterations = u32::try_from(record.iterations).ok().and_then(NonZeroU32::new);
     MECHANISMS.into_iter().find(is_it).zip(iterations).is_some_and(|((mechanism, _), count)| {
-        Credential::new(mechanism, password, &record.salt, count).stored_key
-            == record.stored_key[..]
+        let made = derive(mechanism, password, &record.salt, count);
+        made.is_ok_and(|made| made.stored_key == record.stored_key[..])
     })
+}
+
+/// Fails for a password that the FIPS module refuses.
+fn derive(
+    mechanism: Mechanism,
+    password: &str,
+    salt: &[u8],
+    iterations: NonZeroU32,
+) -> Result<Credential, ShortSecret> {
+    check_secret(password.as_bytes())?;
+    Ok(Credential::new(mechanism, password, salt, iterations))
 }
 
 fn record(user: &str, number: i8, made: Credential) -> UserScramCredentialRecord {
@@ -166,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_credential_is_of_one_mechanism_and_one_password() {
-        let record = of_password("SCRAM-SHA-512", "nodes", "a");
+        let record = of_password("SCRAM-SHA-512", "nodes", "a").unwrap();
         assert!(has_password(&record, "SCRAM-SHA-512", "a"));
         assert!(!has_password(&record, "SCRAM-SHA-512", "b"));
         assert!(!has_password(&record, "SCRAM-SHA-256", "a"));

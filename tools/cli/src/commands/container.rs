@@ -161,9 +161,12 @@ fn format_if_new(common: &Common, plan: &Plan, config: &Config) -> anyhow::Resul
              KAFKA_INITIAL_CONTROLLERS"
         );
     }
-    let users = plan.users.iter();
-    let users = users.map(|it| add_scram::of_password(it.mechanism.name(), &it.name, &it.password));
-    Format::of_new_directories(id, voters, is_alone).write(common, config, users.collect())
+    let mut users = Vec::new();
+    for user in &plan.users {
+        let record = add_scram::of_password(user.mechanism.name(), &user.name, &user.password);
+        users.push(record.with_context(|| format!("the password of {}", user.name))?);
+    }
+    Format::of_new_directories(id, voters, is_alone).write(common, config, users)
 }
 
 /// The container's file system.

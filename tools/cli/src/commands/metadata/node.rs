@@ -80,7 +80,8 @@ impl StoppedNode {
                 && !account.is_token
             {
                 let mechanism = account.mechanism.name();
-                let record = add_scram::of_password(mechanism, &account.user, &account.password);
+                let record = add_scram::of_password(mechanism, &account.user, &account.password)
+                    .with_context(|| format!("the password of {}", account.user))?;
                 let credential = record.to_vec(0)?.into();
                 users.push(NodeUser { is_for_controllers, credential, ..NodeUser::default() });
             }
