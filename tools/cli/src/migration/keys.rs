@@ -133,6 +133,24 @@ mod tests {
     }
 
     #[test]
+    fn keys_that_would_admit_everybody_are_wrong() {
+        let oauth = "listeners=SASL_PLAINTEXT://localhost:9092,PLAINTEXT://localhost:9094\nsasl.enabled.mechanisms=OAUTHBEARER\n\
+            listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config=\
+            org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;\n\
+            sasl.oauthbearer.jwks.endpoint.url=https://localhost/keys";
+        for (lines, cause) in [
+            (oauth, "has no handler that checks signatures"),
+            ("flowstone.opa.policy.path=/kafka.rego", "no request would be checked"),
+        ] {
+            let (_, found) = not_good(lines);
+            assert!(
+                found.iter().any(|it| it.1 == State::Wrong && it.2.contains(cause)),
+                "{found:?}"
+            );
+        }
+    }
+
+    #[test]
     fn keys_for_the_jvm_are_no_warning() {
         let default = "metric.reporters=org.apache.kafka.common.metrics.JmxReporter";
         assert_eq!(not_good(default), (true, Vec::new()));
