@@ -27,9 +27,11 @@ serves() {
 }
 
 # Whether the cluster stays available without a node, now or within a minute. The check connects as the node does, unless
-# upgrade.env sets FLOWSTONE_BOOTSTRAP and FLOWSTONE_COMMAND_CONFIG.
+# upgrade.env sets FLOWSTONE_BOOTSTRAP and FLOWSTONE_COMMAND_CONFIG. A migrated node also has the variables of Kafka's service.
 can_stop() (
+	variables=/etc/flowstone/environment$(echo "$1" | sed -n 's/^flowstone@\(.*\)\.service$/.\1/p')
 	set -a
+	[ ! -r "$variables" ] || . "$variables"
 	[ ! -r /etc/flowstone/upgrade.env ] || . /etc/flowstone/upgrade.env
 	config=$(systemctl show --value --property ExecStart "$1" | sed -n -E 's/.* (--config|-c)[ =]([^ ;]+).*/\2/p')
 	flowstone cluster can-stop --config "$config" --allow-unavoidable --wait 1m >/dev/null
