@@ -2,6 +2,7 @@
 
 import re
 import shlex
+from itertools import pairwise
 
 import pytest
 from fleet import ADMIN, Fleet
@@ -316,36 +317,103 @@ class TestDedicatedControllers:
             fleet.run(f"{command} cluster health --wait 2m; {command} consume orders --from beginning --exit | grep -x hello")
 
 
+def start_java_transactions(fleet, libs):
+    """Until the file `stop` exists, Java writes numbers to `ledger` and to the compacted topic `latest`, and aborts some."""
+    fleet.ask("topics create ledger --partitions 1")
+    fleet.ask("topics create latest --partitions 1 --config cleanup.policy=compact --config segment.ms=5000 --config min.cleanable.dirty.ratio=0.01")
+    for resource in ("--topic ledger", "--topic latest", "--transactional-id copier"):
+        fleet.ask(f"acls add --principal User:shop --operation All {resource}")
+    source = REPO / "tools/testing/clients/kafka/transactions/SteadyTransactions.java"
+    java = f"java -Xmx128m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp '{libs}/*' {source} {name(1)}:9092,{name(2)}:9092"
+    script = f"(until [ -e stop ]; do sleep 1; done; echo) | {java} secrets/clients/shop.properties ledger latest >committed 2>java.log; echo $? >status"
+    fleet.run(f"systemd-run --same-dir sh -c {shlex.quote(script.replace('$', '$$'))}")
+    until(lambda: fleet.run("grep -s -x 1 committed || true"), lambda: fleet.run("cat java.log"))
+
+
+def administer(fleet, topic):
+    """A topic is created, its config is changed, and its replica is moved."""
+    fleet.ask(f"topics create {topic} --partitions 1 --replication-factor 2")
+    fleet.ask(f"configs set --topic {topic} retention.ms=7200000")
+    fleet.run(f"{ADMIN} partitions move {topic} --replication-factor 3 --yes --wait; {ADMIN} cluster health --wait 2m")
+    assert fleet.ask(f"configs describe --topic {topic} retention.ms")[0]["value"] == "7200000"
+    assert [it["replication_factor"] for it in fleet.ask("topics list") if it["topic"] == topic] == [3]
+
+
 class TestTwoServicesOfKafka39:
     """Three hosts, each with a broker and a controller of Kafka 3.9. Each test continues with the cluster of the one before."""
 
+    LIBS = LIBS.with_name("libs-3.9")
+    # Java has the transactional id shop.
+    CLIENT = f"{CLIENT} transactional.id=copier"
+    BROKERS = f"-e flowstone_only={name(1)},{name(2)},{name(3)}"
     STATES = "systemctl is-active kafka kafka-controller flowstone flowstone@controller | xargs"
-    METRICS = "python3 -c 'import socket; [socket.create_connection((\"n1.example.com\", port)) for port in (9644, 9645)]'"
 
     @pytest.fixture(scope="class")
     @classmethod
     def fleet(cls, tmp_path_factory):
-        yield from new_fleet(tmp_path_factory.mktemp("hosts"), 3, LIBS.with_name("libs-3.9"), example=1)
+        yield from new_fleet(tmp_path_factory.mktemp("hosts"), 3, cls.LIBS, example=1)
 
-    def test_both_services_are_migrated_with_kafkas_defaults_and_open_metrics(self, fleet):
+    def test_kafka_runs(self, fleet):
         start_kafka(fleet, has_two_services=True)
-        fleet.write(fleet.inventory + "    flowstone_config: {flowstone.undelete.ms: 3600000}\n")
-        with fleet.load("migrate", CLIENT):
-            fleet.play("migrate -e flowstone_metrics_password=hunter2")
-        assert fleet.each(self.STATES) == 3 * ["inactive inactive active active\n"]
-        assert fleet.ask("configs describe --topic orders message.timestamp.after.max.ms")[0]["value"] == str(2**63 - 1)
-        fleet.each(self.METRICS, [2])
-        assert "hunter2" not in fleet.said.replace("flowstone_metrics_password=hunter2", "")
+        start_java_transactions(fleet, self.LIBS)
+        fleet.write(fleet.inventory + "    flowstone_config: {flowstone.undelete.ms: 3600000}\n    flowstone_metrics_password: hunter2\n")
 
-    def test_the_way_back_asks_first_and_leaves_no_config_of_flowstone(self, fleet):
+    def test_the_brokers_are_migrated_with_kafkas_defaults(self, fleet):
+        with fleet.load("migrate the brokers", self.CLIENT):
+            fleet.play(f"migrate {self.BROKERS}")
+            administer(fleet, "under-kafka")
+        assert fleet.each(self.STATES) == 3 * ["inactive active active inactive\n"]
+        assert fleet.ask("configs describe --topic orders message.timestamp.after.max.ms")[0]["value"] == str(2**63 - 1)
+
+    def test_the_controllers_follow_with_a_new_package_that_restarts_one_broker_at_a_time(self, fleet):
+        fleet.write(re.sub(r"\S+\.deb", str(packages(AFTER_ALL_RELEASES)["flowstone.deb"]), fleet.inventory))
+        with fleet.load("migrate the controllers", self.CLIENT):
+            fleet.play("migrate")
+            administer(fleet, "on-flowstone")
+        assert fleet.each(self.STATES) == 3 * ["inactive inactive active active\n"]
+        assert fleet.each("for node in $(pidof flowstoned); do readlink /proc/$node/exe; done") == 3 * [2 * "/usr/bin/flowstoned\n"]
+        times = fleet.each("journalctl -u flowstone --output short-unix --grep '^(Stopping|Started) flowstone' | tail -n 2 | cut -d ' ' -f 1")
+        restarts = sorted([float(time) for time in it.split()] for it in times)
+        assert all(before[1] < after[0] for before, after in pairwise(restarts)), restarts
+
+    def test_other_hosts_get_the_metrics_with_the_password(self, fleet):
+        for port in (9644, 9645):
+            curl = f"curl --silent --output /dev/null --write-out %{{http_code}} http://{name(1)}:{port}/metrics"
+            assert [fleet.run(curl), fleet.run(f"{curl} --user prometheus:hunter2")] == ["401", "200"]
+
+    def test_the_way_back_asks_first_and_keeps_the_configs_until_the_last_node(self, fleet):
         fleet.ask("configs set --topic copies flowstone.durability=written")
         fleet.ask("topics create gone")
         fleet.ask("topics delete gone --yes")
         assert "Deleted topics: gone" in fleet.refusal("migrate_back")
-        with fleet.load("migrate_back", CLIENT):
+        with fleet.load("migrate_back of the brokers", self.CLIENT):
+            assert "Remove the configs" not in fleet.play(f"migrate_back {self.BROKERS} -e flowstone_confirm=true")
+            administer(fleet, "under-flowstone")
+        assert fleet.each(self.STATES) == 3 * ["active inactive inactive active\n"]
+
+    def test_the_way_back_leaves_no_config_of_flowstone(self, fleet):
+        with fleet.load("migrate_back of the controllers", self.CLIENT):
             assert "Remove the configs" in fleet.play("migrate_back -e flowstone_confirm=true")
+            administer(fleet, "on-kafka")
         assert fleet.each(self.STATES) == 3 * ["active active inactive inactive\n"]
+        assert '"value": "written"' in fleet.said.split("Show the removed configs")[-1]
         fleet.ask("configs set --topic copies retention.ms=7200000")
+
+    def test_each_commit_of_java_is_there_once(self, fleet):
+        def read(topic):
+            return fleet.run(f"{ADMIN} consume {topic} --from beginning --exit --isolation-level read_committed").split()
+
+        assert fleet.run("touch stop; until [ -s status ]; do sleep 1; done; cat status") == "0\n", fleet.run("cat java.log")
+        committed = fleet.run("grep -x '[0-9]*' committed").split()
+        until(lambda: len(read("ledger")) >= len(committed))
+        assert read("ledger") == committed
+        # The key is the last digit.
+        until(lambda: {it[-1]: it for it in read("latest")} == {it[-1]: it for it in committed})
+        assert set(read("latest")) < set(committed)
+        print(f"\n{len(committed)} transactions of Java")
+
+    def test_no_secret_was_printed(self, fleet):
+        assert [it for it in [*fleet.secrets(), "hunter2"] if it in fleet.said] == []
 
     def test_the_application_never_waited_long(self, fleet):
         assert max(fleet.gaps.values()) <= GAP_SECONDS_MAX, fleet.gaps

@@ -32,15 +32,18 @@
   changed_when: false
 
 # The packaged configuration names no formatted directory, so a boot starts no node yet.
-# The second node of a machine takes its turn after the first, because they share the package.
-- name: Install the package, and tune the host
-  when:
-    - flowstone_playbook == 'migrate' and flowstone_plan.is_due and not ansible_check_mode
-    - flowstone_is_second == (flowstone_node.instance != '')
-  ansible.builtin.include_tasks: equip.yml
-  loop: [false, true]
-  loop_control:
-    loop_var: flowstone_is_second
+# The nodes of a machine share the package, and a new one restarts the node that is migrated already. So such hosts take turns.
+- name: Equip the hosts
+  when: flowstone_playbook == 'migrate' and flowstone_plan.is_due and not ansible_check_mode
+  throttle: "{{ 1 if flowstone_plan.shares_machines else 0 }}"
+  block:
+    - name: Install the package
+      when: not flowstone_found.is_running
+      ansible.builtin.include_tasks: package.yml
+
+    - name: Tune the host
+      when: flowstone_found.kafka.runs and flowstone_node.tune
+      ansible.builtin.include_tasks: tune.yml
 
 - name: Copy Kafka's keys, and let only one of the two services start
   when: flowstone_playbook == 'migrate' and flowstone_plan.is_due and flowstone_found.kafka.runs and not ansible_check_mode

@@ -97,6 +97,7 @@ def plan(cluster: Cluster, member: Member) -> dict[str, Any]:
         "is_due": due,
         "questions": list(questions(cluster, member)) if due else [],
         "cleans_up": member is cleaner(cluster),
+        "shares_machines": any(it.wanted.instance for it in cluster.members),
         "unreachable_hosts": [],
         "stop_seconds": member.wanted.wait_seconds,
     }
