@@ -1,6 +1,9 @@
 //! Kafka's 128-bit ids and their 22-character text form (base64url, no padding).
 
 use alloc::string::ToString;
+use base64::Engine;
+use base64::alphabet::URL_SAFE;
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD_INDIFFERENT};
 use core::fmt;
 use core::str::FromStr;
 
@@ -43,18 +46,17 @@ impl Uuid {
     }
 }
 
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+/// Like Java's decoder, it takes padding, and ignores the four unused bits of the last digit.
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&URL_SAFE, NO_PAD_INDIFFERENT.with_decode_allow_trailing_bits(true));
 /// 16 bytes in base64 without padding.
 const TEXT_LEN: usize = 22;
 
 impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // 128 bits are 21 digits of 6 bits and a last one of 2, which base64 pads on its right.
-        for digit in 0..TEXT_LEN {
-            let bits = if digit < TEXT_LEN - 1 { self.0 >> (122 - 6 * digit) } else { self.0 << 4 };
-            write!(f, "{}", char::from(ALPHABET[(bits & 63) as usize]))?;
-        }
-        Ok(())
+        let mut text = [0; TEXT_LEN];
+        BASE64.encode_slice(self.to_bytes(), &mut text).expect("the text has room");
+        f.write_str(str::from_utf8(&text).expect("base64 is ASCII"))
     }
 }
 
@@ -82,18 +84,8 @@ impl FromStr for Uuid {
     type Err = ParseUuidError;
 
     fn from_str(text: &str) -> Result<Self, ParseUuidError> {
-        let text = text.strip_suffix("==").unwrap_or(text).as_bytes();
-        if text.len() != TEXT_LEN {
-            return Err(ParseUuidError);
-        }
-        let mut bits: u128 = 0;
-        for (place, byte) in text.iter().enumerate() {
-            let digit = ALPHABET.iter().position(|a| a == byte).ok_or(ParseUuidError)? as u128;
-            // The last digit carries two bits; the four to its right are padding.
-            bits =
-                if place < TEXT_LEN - 1 { (bits << 6) | digit } else { (bits << 2) | (digit >> 4) };
-        }
-        Ok(Self(bits))
+        let bytes = BASE64.decode(text).map_err(|_| ParseUuidError)?;
+        bytes.try_into().map(Self::from_bytes).map_err(|_| ParseUuidError)
     }
 }
 
@@ -113,6 +105,18 @@ mod tests {
     fn text_form_goes_there_and_back() {
         for bits in [1, u128::MAX, 0x0123_4567_89ab_cdef_0011_2233_4455_6677] {
             assert_eq!(Uuid(bits).to_string().parse(), Ok(Uuid(bits)));
+        }
+    }
+
+    #[test]
+    fn padding_and_unused_bits_are_ignored_as_in_java() {
+        for text in ["AAAAAAAAAAAAAAAAAAAAAQ==", "AAAAAAAAAAAAAAAAAAAAAf"] {
+            assert_eq!(text.parse(), Ok(Uuid(1)), "{text}");
+        }
+        for text in
+            ["", "AAAAAAAAAAAAAAAAAAAAA", "AAAAAAAAAAAAAAAAAAAAAAA", "AAAAAAAAAAAAAAAAAAAA+A"]
+        {
+            assert_eq!(text.parse::<Uuid>(), Err(ParseUuidError), "{text}");
         }
     }
 
