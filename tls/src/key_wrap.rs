@@ -5,6 +5,7 @@
 
 use crate::certificates::pem;
 use crate::crypto;
+use flowstone_types::text::decode_lossy;
 use openssl::error::ErrorStack;
 use openssl::md::Md;
 use openssl::pkey::{Id, PKey, Private, Public};
@@ -125,7 +126,7 @@ fn public_keys(file: &[u8]) -> impl Iterator<Item = PKey<Public>> {
 fn entries(file: &[u8]) -> Vec<pem::Entry> {
     let der =
         || vec![pem::Entry { label: String::new(), content: file.to_vec(), is_encrypted: false }];
-    pem::entries(&pem::text(file)).ok().filter(|entries| !entries.is_empty()).unwrap_or_else(der)
+    pem::entries(&decode_lossy(file)).ok().filter(|entries| !entries.is_empty()).unwrap_or_else(der)
 }
 
 /// NIST SP 800-56B allows no shorter key.

@@ -28,7 +28,7 @@ impl JaasFile {
     /// Reads a file. An error has its path, and none of its secrets.
     pub fn read(path: &str, outside: Outside) -> Result<Self, String> {
         let bytes = (outside.read)(path).map_err(|why| format!("cannot read {path}: {why}"))?;
-        let text = crate::properties::decode(&bytes);
+        let text = flowstone_types::text::decode_lossy(&bytes);
         Self::parse(&text, &|name| system_property(outside, name))
             .map_err(|(line, why)| format!("{path}:{line}: {why}"))
     }

@@ -40,6 +40,7 @@ mod value;
 
 pub use config::{Config, Roles};
 pub use describe::{Described, Synonym, is_list};
+pub use flowstone_types::text;
 pub use jaas_file::JaasFile;
 pub use keys::{
     Fallback, Key, PluginSettings, Settings, TopicConfig, Treatment, Updates, client_metrics_key,

@@ -7,6 +7,7 @@ use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Write;
+use flowstone_types::text;
 
 /// One key with its value.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,21 +28,9 @@ pub struct BadEscape {
     pub line: usize,
 }
 
-/// Decodes a file: as UTF-8 if that is valid, otherwise as ISO 8859-1, which `java.util.Properties` reads. A
-/// byte-order mark is removed, and may indicate UTF-16.
+/// The text of a file. What is neither UTF-8 nor UTF-16 is ISO 8859-1, which `java.util.Properties` reads.
 pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
-    let utf_16 = |text: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = text.as_chunks().0.iter().copied().map(unit).collect();
-        Cow::Owned(String::from_utf16_lossy(&units))
-    };
-    match bytes {
-        [0xff, 0xfe, text @ ..] => utf_16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf_16(text, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, text @ ..] | text => match core::str::from_utf8(text) {
-            Ok(text) => Cow::Borrowed(text),
-            Err(_) => Cow::Owned(text.iter().copied().map(char::from).collect()),
-        },
-    }
+    text::decode(bytes).unwrap_or_else(|_| bytes.iter().copied().map(char::from).collect())
 }
 
 /// Parses a whole file. A key may occur twice; the caller decides which one counts.

@@ -226,11 +226,12 @@ impl Providers {
         }
         let content = (outside.read)(&path).map_err(|why| format!("cannot read {path}: {why}"))?;
         self.count(content.len())?;
-        let content = properties::decode(&content);
         if provider.kind == Kind::Directory {
-            return Ok(content.into_owned());
+            let text = flowstone_types::text::decode(&content);
+            return text.map(String::from).map_err(|why| format!("{path}: {why}"));
         }
-        let properties = properties::parse(&content).map_err(|why| format!("{path}: {why}"))?;
+        let properties = properties::parse(&properties::decode(&content));
+        let properties = properties.map_err(|why| format!("{path}: {why}"))?;
         let value = properties.into_iter().rfind(|property| property.key == key);
         value.map(|property| property.value).ok_or_else(|| format!("{path} has no key {key}"))
     }

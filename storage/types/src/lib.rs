@@ -1,4 +1,4 @@
-//! The basic types that all crates share: offsets, epochs, ids and points in time.
+//! The basic types that all crates share: offsets, epochs, ids, points in time, and the text of a file.
 //!
 //! Pure: nothing here reads a clock or draws random numbers. Callers pass both as values, so that a
 //! simulation can replay them.
@@ -9,6 +9,7 @@
 extern crate alloc;
 
 mod acls;
+pub mod text;
 mod time;
 mod topics;
 mod uuid;

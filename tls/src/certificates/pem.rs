@@ -19,12 +19,6 @@ pub struct Entry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Damaged;
 
-/// The text of a file. The entries are ASCII; the text around them may have any encoding. Windows saves text as
-/// UTF-16, where each letter has a zero beside it.
-pub fn text(file: &[u8]) -> String {
-    String::from_utf8_lossy(file).replace('\0', "")
-}
-
 /// All entries of a text.
 pub fn entries(text: &str) -> Result<Vec<Entry>, Damaged> {
     let mut entries = Vec::new();
@@ -48,6 +42,7 @@ pub fn entries(text: &str) -> Result<Vec<Entry>, Damaged> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flowstone_types::text::decode_lossy;
 
     fn read(text: &str) -> Result<Vec<(String, Vec<u8>)>, Damaged> {
         Ok(entries(text)?.into_iter().map(|entry| (entry.label, entry.content)).collect())
@@ -76,7 +71,11 @@ mod tests {
             "\u{feff}".encode_utf16().chain(lines.encode_utf16()).flat_map(bytes).collect()
         };
         for file in [latin_1, utf_16(u16::to_le_bytes), utf_16(u16::to_be_bytes)] {
-            assert_eq!(read(&text(&file)), Ok(vec![("X".into(), b"first".into())]), "{file:?}");
+            assert_eq!(
+                read(&decode_lossy(&file)),
+                Ok(vec![("X".into(), b"first".into())]),
+                "{file:?}"
+            );
         }
     }
 }

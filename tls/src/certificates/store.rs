@@ -7,6 +7,7 @@ use super::asn1::{self, Malformed, SEQUENCE};
 use super::{encryption, jks, pem, pkcs12};
 use crate::{crypto, fips};
 use bcder::Mode;
+use flowstone_types::text::decode_lossy;
 use thiserror::Error;
 
 /// Why a store cannot be used.
@@ -139,14 +140,14 @@ pub fn read_keys(
     if let Some(content) = read(store, password, key_password, Keys::Decrypt)? {
         return Ok(content.keys);
     }
-    let text = pem::text(store);
+    let text = decode_lossy(store);
     Ok(vec![pem_key(&text, &text, key_password.or(password))?])
 }
 
 /// Reads the certificates of a truststore. As in Java, those of its private keys are trusted too.
 pub fn read_trusted(store: &[u8], password: Option<&str>) -> Result<Vec<Vec<u8>>, StoreError> {
     let Some(mut content) = read(store, password, None, Keys::Skip)? else {
-        return pem_certificates(&pem::text(store));
+        return pem_certificates(&decode_lossy(store));
     };
     let own = content.keys.into_iter().filter_map(|key| key.chain.into_iter().next());
     content.trusted.extend(own);
@@ -190,7 +191,7 @@ pub fn pem_key(
 
 /// The revocation lists in a PEM text.
 pub fn revocation_lists(file: &[u8]) -> Result<Vec<Vec<u8>>, StoreError> {
-    let mut entries = pem_entries(&pem::text(file))?;
+    let mut entries = pem_entries(&decode_lossy(file))?;
     entries.retain(|entry| entry.label == "X509 CRL");
     if entries.is_empty() {
         return Err(StoreError::NoRevocationList);

@@ -17,7 +17,7 @@ mod variables;
 mod volumes;
 pub mod zookeeper;
 
-use flowstone_config::{Config, Endpoint, SaslMechanism, properties};
+use flowstone_config::{Config, Endpoint, SaslMechanism, text};
 
 pub use settings::Settings;
 pub use variables::{JVM_OPTIONS, SECURITY_OPTIONS, unquoted};
@@ -164,5 +164,6 @@ pub fn is_standalone(config: &Config, host_name: &str) -> bool {
 /// The text of a file that `variable` names, without its last line end.
 fn read_text(files: &dyn Files, path: &str, variable: &str) -> Result<String, String> {
     let bytes = files.read(path).map_err(|why| format!("{variable}: cannot read {path}: {why}"))?;
-    Ok(properties::decode(&bytes).trim_end_matches(['\r', '\n']).to_owned())
+    let text = text::decode(&bytes).map_err(|why| format!("{variable}: {path}: {why}"))?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }

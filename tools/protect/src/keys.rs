@@ -8,6 +8,7 @@ use std::fmt;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use flowstone_tls::{AesGcm, hex, hmac_sha256, random};
+use flowstone_types::text::decode_lossy;
 
 const SALT_LEN: usize = 16;
 /// Bytes of the HMAC that a token shows.
@@ -96,9 +97,9 @@ impl Keys {
 
     /// Reads a key file.
     pub fn parse(file: &[u8]) -> Result<Self, InvalidKeys> {
-        let text = String::from_utf8_lossy(file).replace("\r\n", "\n").replace('\r', "\n");
+        let text = decode_lossy(file).replace("\r\n", "\n").replace('\r', "\n");
         let mut keys = Self::default();
-        for (line, number) in text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..) {
+        for (line, number) in text.lines().map(str::trim).zip(1..) {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }

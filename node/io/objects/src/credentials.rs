@@ -13,6 +13,7 @@ use flowstone_runtime::{Boxed, deadline, now, offload_remote, sleep_until, spawn
 use flowstone_s3::{CredentialSource, Credentials, Lease, error_code};
 use flowstone_tls::ClientTls;
 use flowstone_types::Instant;
+use flowstone_types::text::decode_lossy;
 use tracing::warn;
 
 /// The shortest time between two fetches. A file is read again after it.
@@ -164,5 +165,5 @@ impl CredentialProvider {
 async fn read_token(path: String) -> Result<String, String> {
     let read = move || read_secrets(&path).map_err(|why| format!("{path}: {why}"));
     let file = offload_remote(read).await?;
-    Ok(String::from_utf8_lossy(&file).trim_start_matches('\u{feff}').trim().to_owned())
+    Ok(decode_lossy(&file).trim().to_owned())
 }

@@ -76,8 +76,10 @@ impl Listing {
     /// Reads them.
     pub fn read(&self) -> Result<Vec<Source>, PolicyError> {
         let read = |Entry { path, data_at, .. }: &Entry| {
-            let text = fs::read_to_string(path).map_err(|error| unreadable(path, &error))?;
-            let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+            let bytes = fs::read(path).map_err(|error| unreadable(path, &error))?;
+            let text = flowstone_types::text::decode(&bytes);
+            let text = text.map_err(|why| unreadable(path, &io::Error::other(why)))?;
+            let text = text.replace("\r\n", "\n");
             Ok(Source { name: path.display().to_string(), text, data_at: data_at.clone() })
         };
         self.0.iter().map(read).collect()

@@ -36,7 +36,7 @@ pub struct Profile(BTreeMap<String, String>);
 impl Profile {
     /// Adds the values that a file has for the profile `name`. They replace those of earlier files. Quotes and comments are dropped.
     pub fn read(&mut self, file: &[u8], kind: ProfileFile, name: &str) -> Result<(), String> {
-        let text = flowstone_config::properties::decode(file).replace("\r\n", "\n");
+        let text = flowstone_types::text::decode_lossy(file).replace("\r\n", "\n");
         let lines = || text.split(['\r', '\n']);
         let sections = || lines().filter_map(|line| section(line)?.ok());
         let is_prefixed = |section: &str| {

@@ -3,12 +3,13 @@
 use super::jwt::{self, Jwt, Object, time};
 use super::messages::{SEPARATOR, is_pair, is_token};
 use super::place::Place;
-use super::{MODULE, NAME, without_mark};
+use super::{MODULE, NAME};
 use crate::sasl::credentials::Conversation;
 use crate::sasl::jaas::LoginModule;
 use crate::sasl::scram_messages::encode;
 use crate::settings::Settings;
 use flowstone_types::Timestamp;
+use flowstone_types::text::decode_lossy;
 use serde_json::Value;
 use std::fmt;
 
@@ -202,8 +203,8 @@ impl Token {
 
     /// The token in a file.
     pub fn of_file(bytes: &[u8], now: Timestamp) -> Result<Self, String> {
-        let text =
-            str::from_utf8(without_mark(bytes)).map(str::trim).ok().filter(|it| is_token(it));
+        let text = decode_lossy(bytes);
+        let text = Some(text.trim()).filter(|it| is_token(it));
         Ok(Self::new(text.ok_or("the file must hold a token and nothing else")?.to_owned(), now))
     }
 

@@ -3,9 +3,9 @@
 //! A token chooses among these keys only. Keys and URLs in its own header (`jwk`, `jku`, `x5u`, `x5c`) are never used.
 
 use super::jwt::{InvalidToken, Jwt, decode, shown};
-use super::without_mark;
 use crate::crypto;
 use crate::crypto::signatures::{KeyType, Scheme};
+use flowstone_types::text::decode_lossy;
 use openssl::bn::BigNum;
 use openssl::ec::{EcGroup, EcKey};
 use openssl::ecdsa::EcdsaSig;
@@ -40,7 +40,7 @@ struct Key {
 impl KeySet {
     /// Reads a JWKS. Keys of other types, and those for encryption, are left out.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let document: Value = serde_json::from_slice(without_mark(bytes))
+        let document: Value = serde_json::from_str(&decode_lossy(bytes))
             .map_err(|why| format!("it is not JSON: {why}"))?;
         let keys = document["keys"].as_array();
         let keys =

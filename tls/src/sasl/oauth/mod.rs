@@ -25,8 +25,3 @@ pub const NAME: &str = "OAUTHBEARER";
 pub const MODULE: &str = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule";
 /// The largest key set, and the largest answer of a token endpoint.
 pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
-
-/// A text file without its byte order mark.
-fn without_mark(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
-}

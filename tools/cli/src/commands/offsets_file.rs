@@ -15,7 +15,7 @@ pub fn lines(offsets: &Offsets) -> impl Iterator<Item = String> {
 /// The offsets of `group` in a file. All lines must have the same form: otherwise a line with one more comma would count as
 /// that of another group.
 pub fn parse(bytes: &[u8], group: &str) -> Result<Offsets, String> {
-    let text = properties::decode(bytes);
+    let text = flowstone_types::text::decode(bytes).map_err(|why| why.to_string())?;
     let lines = properties::natural_lines(&text);
     let text = lines.join("\n");
     let mut reader = ReaderBuilder::new();

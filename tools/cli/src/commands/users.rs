@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use flowstone_config::properties;
 use flowstone_tls::credentials::Credentials;
 use flowstone_tls::scram::{Mechanism, nonce};
+use flowstone_types::text;
 use flowstone_wire::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
@@ -239,11 +239,9 @@ fn read_input() -> io::Result<Vec<u8>> {
 
 /// The one line of a file, without a byte order mark and a line end.
 fn password_in(bytes: &[u8]) -> Result<String, String> {
-    let is_utf_16 = matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
-    if !is_utf_16 && (str::from_utf8(bytes).is_err() || bytes.contains(&0)) {
-        return Err("the password is not in UTF-8".to_owned());
-    }
-    let text = properties::decode(bytes);
+    // UTF-16 without a byte order mark is valid UTF-8 with NUL characters.
+    let text = text::decode(bytes).ok().filter(|text| !text.contains('\0'));
+    let text = text.ok_or("the password is not in UTF-8")?;
     let password = text.trim_end_matches(['\r', '\n']);
     if password.is_empty() || password.contains(['\r', '\n']) {
         return Err("the password must be one line, and not empty".to_owned());

@@ -4,7 +4,6 @@ mod lookups;
 
 use bytes::Bytes;
 use flowstone_batch::{Limits, Record, records};
-use flowstone_config::properties::decode;
 use flowstone_protect::{
     Cause, Comparison, Coverage, Keys, Protected, Refusal, Rules, Schemas, decrypt,
 };
@@ -144,7 +143,6 @@ fn with_schemas<T>(
 /// Reads a file of `flowstone mirror keygen`.
 pub fn read_keys(path: &str) -> Result<Keys, Failure> {
     let file = flowstone_host::read_secrets(path);
-    let keys =
-        file.and_then(|file| Keys::parse(decode(&file).as_bytes()).map_err(|why| why.to_string()));
+    let keys = file.and_then(|file| Keys::parse(&file).map_err(|why| why.to_string()));
     keys.map_err(|why| Failure::Usage(format!("key file {path}: {why}")))
 }

@@ -3,9 +3,9 @@
 use std::io::{self, Read};
 use std::path::Path;
 
-use flowstone_config::properties;
 use flowstone_formats::Format;
 use flowstone_formats::limits::SCHEMA_BYTES_MAX;
+use flowstone_types::text;
 use serde_json::Value;
 
 use crate::failure::Failure;
@@ -29,13 +29,9 @@ fn parse(bytes: &[u8], path: &Path, format: Option<Format>) -> Result<(Format, S
         return Err(format!("the file has more than {} MiB", SCHEMA_BYTES_MAX >> 20));
     }
     // Any other encoding would be a guess, and a registered schema cannot be corrected.
-    let is_utf_16 = bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff");
-    if let Some(error) = str::from_utf8(bytes).err().filter(|_| !is_utf_16) {
-        let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-        return Err(format!("line {line} is not UTF-8. Save the file as UTF-8"));
-    }
+    let text = text::decode(bytes).map_err(|why| why.to_string())?;
     // The line ends must not change the schema's id. DOS ends a file with Ctrl-Z.
-    let text = properties::decode(bytes).replace("\r\n", "\n").replace('\r', "\n");
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let text = text.trim_end_matches(|it: char| it.is_whitespace() || it == '\x1a');
     if text.contains('\0') {
         return Err("the file has NUL bytes. Save it as UTF-8".to_owned());

@@ -93,7 +93,7 @@ pub fn parse(bytes: &[u8]) -> Result<Planned, String> {
         r#"expected {"partitions": [{"topic": "orders", "partition": 0, "replicas": [4, 5, 6]}]}"#;
     const ANY_DIR: &str = "any";
     const PROPOSED: &str = "Proposed partition reassignment configuration";
-    let text = flowstone_config::properties::decode(bytes);
+    let text = flowstone_types::text::decode_lossy(bytes);
     let text = rollback_plan(&text).unwrap_or(&text);
     let document: Value = serde_json::from_str(text).map_err(|error| {
         if text.contains(PROPOSED) {
