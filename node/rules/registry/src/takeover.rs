@@ -1,9 +1,9 @@
 //! What producers would meet after a takeover, and after the way back, for `flowstone registry check`.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use flowstone_formats::Format;
+use flowstone_http::escaped;
 use serde_json::Value;
 
 use crate::findings::{Finding, FindingKind as Kind};
@@ -81,10 +81,7 @@ impl Table {
             .with("schemaType", schema.format.name())
             .with("references", &schema.references)
             .with("schema", &schema.text);
-        let mut target = "/compatibility/subjects/".to_owned();
-        for byte in subject.bytes() {
-            write!(target, "%{byte:02X}").expect("a String takes all");
-        }
+        let target = format!("/compatibility/subjects/{}", escaped(subject));
         let body = body.end();
         let situation = Situation {
             table: self,

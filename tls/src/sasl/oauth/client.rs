@@ -166,12 +166,7 @@ fn unsigned(module: &LoginModule) -> Result<Source, String> {
 }
 
 fn form_encoded(text: &str) -> String {
-    let encoded = |byte: u8| match byte {
-        b' ' => "+".to_owned(),
-        _ if byte.is_ascii_alphanumeric() || b"-_.*".contains(&byte) => char::from(byte).into(),
-        _ => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encoded).collect()
+    form_urlencoded::byte_serialize(text.as_bytes()).collect()
 }
 
 /// A token of this client.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use percent_encoding::percent_decode_str;
+
 use super::tape::{Id, Kind, Tape, Value};
 
 /// The most bytes of all URIs that one schema resolves. Each relative URI repeats its base.
@@ -213,7 +215,8 @@ impl<'a> Resolver<'a> {
     pub(super) fn resolve(&mut self, from: Id, text: &str) -> Result<Option<Id>, String> {
         let (name, fragment) = text.split_once('#').unwrap_or((text, ""));
         let root = self.resource(from, name)?;
-        let found = root.zip(unescaped(fragment)).and_then(|(root, it)| self.within(root, &it));
+        let unescaped = percent_decode_str(fragment).decode_utf8().ok();
+        let found = root.zip(unescaped).and_then(|(root, it)| self.within(root, &it));
         // The name of a reference may have a fragment.
         Ok(found.or_else(|| self.targets.get(text).copied()))
     }
@@ -290,16 +293,4 @@ fn origin_and_path(uri: &str) -> (&str, &str) {
     };
     let authority = rest.strip_prefix("//").map_or(0, |it| 2 + it.find('/').unwrap_or(it.len()));
     uri.split_at(scheme.len() + 1 + authority)
-}
-
-/// A fragment of a URI without its `%` escapes.
-fn unescaped(fragment: &str) -> Option<String> {
-    let mut parts = fragment.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
 }
