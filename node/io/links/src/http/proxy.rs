@@ -4,6 +4,7 @@ use super::Url;
 use crate::Address;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use flowstone_http::unescaped;
+use ipnet::IpNet;
 use std::net::IpAddr;
 
 /// An HTTP proxy. It has no `Debug`, so that no log shows its password.
@@ -42,21 +43,14 @@ impl Proxy {
                 entry.strip_suffix(&port).unwrap_or(entry).trim_matches(['*', '.', '[', ']']);
             entry == "*"
                 || match host.parse() {
-                    Ok(address) => is_in(address, name) == Some(true),
+                    Ok(address) => is_in(address, name),
                     Err(_) => host == name || host.ends_with(&format!(".{name}")),
                 }
         })
     }
 }
 
-/// `None` if `network` is neither an address nor a network of this family.
-fn is_in(address: IpAddr, network: &str) -> Option<bool> {
-    let (first, bits) =
-        network.split_once('/').unwrap_or((network, if address.is_ipv4() { "32" } else { "128" }));
-    let same_bits = match (address, first.parse::<IpAddr>().ok()?) {
-        (IpAddr::V4(one), IpAddr::V4(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
-        (IpAddr::V6(one), IpAddr::V6(other)) => (one.to_bits() ^ other.to_bits()).leading_zeros(),
-        _ => return None,
-    };
-    Some(same_bits >= bits.parse::<u32>().ok()?)
+/// Whether `entry` is this address, or a network that has it.
+fn is_in(address: IpAddr, entry: &str) -> bool {
+    entry.parse() == Ok(address) || entry.parse::<IpNet>().is_ok_and(|it| it.contains(&address))
 }

@@ -27,9 +27,14 @@ fn urls_are_read_and_shown_without_their_query() {
     for (text, why) in [
         ("opa:8181/v1", InvalidUrl::Scheme),
         ("http://me:secret@opa/", InvalidUrl::User),
-        ("http:///v1", InvalidUrl::Host),
+        ("http:///v1", InvalidUrl::Malformed),
         ("http://opa:99999", InvalidUrl::Port),
-        ("http://opa/a\r\nb", InvalidUrl::Character),
+        ("http://opa/a\r\nb", InvalidUrl::Malformed),
+        ("http://opa/\u{e4}", InvalidUrl::Malformed),
+        ("http://:8181", InvalidUrl::Malformed),
+        ("http://::1/", InvalidUrl::Malformed),
+        ("http://opa:0", InvalidUrl::Port),
+        ("ftp://opa", InvalidUrl::Scheme),
     ] {
         assert_eq!(text.parse::<Url>(), Err(why), "{text}");
     }

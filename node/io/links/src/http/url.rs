@@ -1,8 +1,8 @@
 //! `http` and `https` URLs.
 
 use crate::Address;
+use http::Uri;
 use std::fmt;
-use std::net::Ipv6Addr;
 use std::str::FromStr;
 
 /// An `http` or `https` URL. It is shown without its query, which may hold a secret.
@@ -25,15 +25,14 @@ pub enum InvalidUrl {
     /// It has `user:password@`.
     #[error("the URL must not have a user or a password")]
     User,
-    /// The host is missing or malformed.
-    #[error("the URL has no valid host; an IPv6 address is written in brackets")]
-    Host,
+    /// The host is missing, or a character must be escaped.
+    #[error(
+        "the URL needs a host, with an IPv6 address in brackets, and %XX for each space or character outside ASCII"
+    )]
+    Malformed,
     /// The port is malformed.
     #[error("the port of the URL must be a number from 1 to 65535")]
     Port,
-    /// It has a character that must be escaped.
-    #[error("the URL has a space, a control character or one outside ASCII; write it as %XX")]
-    Character,
 }
 
 impl Url {
@@ -62,41 +61,32 @@ impl FromStr for Url {
     type Err = InvalidUrl;
 
     fn from_str(text: &str) -> Result<Self, InvalidUrl> {
-        let (scheme, rest) = text.trim().split_once("://").ok_or(InvalidUrl::Scheme)?;
-        let is_https = scheme.eq_ignore_ascii_case("https");
-        if !is_https && !scheme.eq_ignore_ascii_case("http") {
+        let text = text.trim();
+        if !text.contains("://") {
             return Err(InvalidUrl::Scheme);
         }
-        if !rest.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(InvalidUrl::Character);
-        }
-        let rest = rest.split_once('#').map_or(rest, |(before, _)| before);
-        let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        if authority.contains('@') {
+        // `Uri` takes UTF-8 in a path, which a request line must not have.
+        let uri =
+            text.parse::<Uri>().ok().filter(|_| text.is_ascii()).ok_or(InvalidUrl::Malformed)?;
+        let (is_https, default_port) = match uri.scheme_str() {
+            Some("http") => (false, 80),
+            Some("https") => (true, 443),
+            _ => return Err(InvalidUrl::Scheme),
+        };
+        let authority = uri.authority().filter(|it| !it.host().is_empty());
+        let authority = authority.ok_or(InvalidUrl::Malformed)?;
+        if authority.as_str().contains('@') {
             return Err(InvalidUrl::User);
         }
-        let (host, port) = match authority.strip_prefix('[') {
-            Some(bracketed) => bracketed
-                .split_once(']')
-                .filter(|(host, _)| host.parse::<Ipv6Addr>().is_ok())
-                .ok_or(InvalidUrl::Host)?,
-            None => authority.split_at(authority.find(':').unwrap_or(authority.len())),
-        };
-        if host.is_empty() {
-            return Err(InvalidUrl::Host);
-        }
-        let port = match port {
-            "" if is_https => Some(443),
-            "" => Some(80),
-            port => port.strip_prefix(':').and_then(|port| port.parse().ok()),
-        };
+        let has_port = authority.as_str() != authority.host();
+        let port = if has_port { authority.port_u16() } else { Some(default_port) };
         let port = port.filter(|port| *port != 0).ok_or(InvalidUrl::Port)?;
-        let slash = if target.starts_with('/') { "" } else { "/" };
+        let query = uri.query().map_or_default(|query| format!("?{query}"));
         Ok(Self {
             is_https,
-            address: Address { host: host.to_owned(), port },
-            authority: authority.to_owned(),
-            target: format!("{slash}{target}"),
+            address: Address { host: authority.host().trim_matches(['[', ']']).to_owned(), port },
+            authority: authority.to_string(),
+            target: format!("{}{query}", uri.path()),
         })
     }
 }
