@@ -8,6 +8,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
+use jiff::SpanRelativeTo;
+use jiff::fmt::temporal::SpanParser;
 use regex::Regex;
 
 /// The type of a key. The number is that of `DescribeConfigs`.
@@ -183,7 +185,7 @@ impl Range {
             }
             Self::OffsetReset => {
                 let right = matches!(text, "earliest" | "latest")
-                    || text.strip_prefix("by_duration:").is_some_and(is_duration);
+                    || text.strip_prefix("by_duration:").and_then(duration_ms).is_some();
                 right.then_some(()).ok_or_else(|| {
                     "Must be earliest, latest, or by_duration: and a duration such as PT1H"
                         .to_owned()
@@ -258,45 +260,12 @@ pub(crate) fn whole_match(pattern: &str) -> Result<Regex, String> {
     })
 }
 
-/// Whether this is a duration in ISO 8601 that Java's `Duration` accepts, and not negative: `PnDTnHnMn.nS`.
-/// Each part may occur once, in this order.
-fn is_duration(text: &str) -> bool {
-    let Some(text) = text.strip_prefix('P') else { return false };
-    let (days, time) = text.split_once('T').map_or((text, None), |(days, time)| (days, Some(time)));
-    let days_right = days.is_empty() || parts_in_order(days, "D");
-    let time_right = time.is_none_or(|time| parts_in_order(time, "HMS"));
-    days_right && time_right && (!days.is_empty() || time.is_some())
-}
-
-/// The milliseconds of such a duration.
+/// The milliseconds of a duration in ISO 8601, such as `P1DT2H`. Like Kafka, it refuses a negative duration, and weeks,
+/// months and years.
 pub fn duration_ms(text: &str) -> Option<i64> {
-    let parts = text.split_inclusive(['P', 'T', 'D', 'H', 'M', 'S']).filter(|part| part.len() > 1);
-    let ms = parts.map(|part| {
-        let unit = [('D', 86_400_000.0), ('H', 3_600_000.0), ('M', 60_000.0), ('S', 1_000.0)];
-        unit.iter().find_map(|(unit, ms)| Some(f64::parse(part.strip_suffix(*unit)?)? * ms))
-    });
-    ms.sum::<Option<f64>>().filter(|_| is_duration(text)).map(|ms| ms as i64)
-}
-
-/// Whether `text` has only numbers with one of `units` each. Each unit may occur once, in this order.
-fn parts_in_order(mut text: &str, mut units: &str) -> bool {
-    if text.is_empty() {
-        return false;
-    }
-    while !text.is_empty() {
-        let Some(end) = text.find(|c: char| !c.is_ascii_digit() && c != '.') else { return false };
-        let (number, rest) = text.split_at(end);
-        let unit = &rest[..rest.chars().next().map_or(0, char::len_utf8)];
-        let Some(at) = units.find(unit) else { return false };
-        let is_number =
-            if unit == "S" { f64::parse(number).is_some() } else { i64::parse(number).is_some() };
-        if !is_number {
-            return false;
-        }
-        units = &units[at + unit.len()..];
-        text = &rest[unit.len()..];
-    }
-    true
+    let span = SpanParser::new().parse_span(text).ok();
+    let span = span.filter(|span| !span.is_negative() && span.get_weeks() == 0)?;
+    span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.as_millis().try_into().ok()
 }
 
 /// A typed value.
@@ -599,6 +568,9 @@ mod tests {
                     "by_duration:PT",
                     "by_duration:1H",
                     "by_duration:PT1S1H",
+                    "by_duration:-PT1H",
+                    "by_duration:P1W",
+                    "by_duration:P1M",
                 ],
             ),
         ] {
@@ -626,5 +598,10 @@ mod tests {
         let policy = CleanupPolicy::parse("compact, delete");
         assert_eq!(policy, Some(CleanupPolicy { delete: true, compact: true }));
         assert_eq!(CleanupPolicy::parse(""), Some(CleanupPolicy { delete: false, compact: false }));
+    }
+
+    #[test]
+    fn a_day_of_a_duration_has_24_hours() {
+        assert_eq!(duration_ms("P1DT1H1M0.5S"), Some(90_060_500));
     }
 }

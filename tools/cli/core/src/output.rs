@@ -7,7 +7,8 @@ use std::io::{self, Write};
 use flowstone_audit::utc;
 pub use flowstone_health::bytes_text;
 use flowstone_types::Timestamp;
-use jiff::civil::DateTime;
+use jiff::Unit;
+use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 use serde_json::{Map, Value};
 
@@ -160,23 +161,18 @@ pub fn parse_time(text: &str) -> Option<i64> {
         // The lowest and the highest number mean the same in every unit.
         return (PLAUSIBLE_MS.contains(&ms) || [0, i64::MAX].contains(&ms)).then_some(ms);
     }
-    let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
-    let (time, zone_minutes) = split_zone(time)?;
-    let mut date = date.split('-');
-    let mut time = time.split(':');
-    let year = date.next()?.parse().ok().filter(|year| *year >= 1970)?;
-    let number = |part: Option<&str>| part?.parse::<i8>().ok();
-    let month = number(date.next())?;
-    let day = number(date.next())?;
-    let hour = number(time.next())?;
-    let minute = number(time.next())?;
-    let seconds = time.next().map_or(Some(0.0), |part| part.parse::<f64>().ok())?;
-    if !(0.0..60.0).contains(&seconds) || date.next().is_some() || time.next().is_some() {
+    // `date` and `git log` print a space before the zone.
+    let text = text.replace(" +", "+").replace(" -", "-");
+    let pieces = Pieces::parse(&text).ok()?;
+    // A name such as `[Europe/Berlin]` would need the host's time zones.
+    let offset = pieces.to_numeric_offset();
+    if pieces.date().year() < 1970 || (offset.is_none() && pieces.time_zone_annotation().is_some())
+    {
         return None;
     }
-    let at = DateTime::new(year, month, day, hour, minute, 0, 0).ok()?;
-    let since = at.duration_since(Offset::UTC.to_datetime(jiff::Timestamp::UNIX_EPOCH));
-    Some((since.as_mins() - zone_minutes) * 60_000 + (seconds * 1000.0).round() as i64)
+    let local = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+    let epoch = offset.unwrap_or(Offset::UTC).to_datetime(jiff::Timestamp::UNIX_EPOCH);
+    local.duration_since(epoch).round(Unit::Millisecond).ok()?.as_millis().try_into().ok()
 }
 
 /// A time as [`parse_time`] reads it, `now`, or a time span before `now_ms`, such as `-1h`.
@@ -187,29 +183,6 @@ pub fn parse_time_or_ago(text: &str, now_ms: i64) -> Option<i64> {
     let Some(span) = text.strip_prefix('-') else { return parse_time(text) };
     let span = crate::units::duration(span).ok().filter(|_| span.ends_with(char::is_alphabetic))?;
     Some(now_ms.saturating_sub(i64::try_from(span.as_millis()).ok()?).max(0))
-}
-
-/// A time of day and the minutes that its zone is ahead of UTC.
-fn split_zone(time: &str) -> Option<(&str, i64)> {
-    if let Some(time) = time.strip_suffix(['Z', 'z']) {
-        return Some((time, 0));
-    }
-    let Some(at) = time.rfind(['+', '-']) else { return Some((time, 0)) };
-    let (time, zone) = time.split_at(at);
-    let digits = zone[1..].replacen(':', "", 1);
-    if !digits.bytes().all(|digit| digit.is_ascii_digit()) {
-        return None;
-    }
-    let (hours, minutes) = match digits.len() {
-        2 => (&*digits, "0"),
-        4 => digits.split_at(2),
-        _ => return None,
-    };
-    let hours: i64 = hours.parse().ok()?;
-    let minutes: i64 = minutes.parse().ok()?;
-    let ahead = hours * 60 + minutes;
-    let ahead = if zone.starts_with('-') { -ahead } else { ahead };
-    (hours < 24 && minutes < 60).then_some((time.trim_end(), ahead))
 }
 
 #[cfg(test)]
@@ -282,6 +255,7 @@ mod tests {
             "2026-03-01T12:00+1",
             "2026-03-01T12:00+0é1",
             "2026-03-01T12:00+01:99",
+            "2026-03-01T12:00[Europe/Berlin]",
         ] {
             assert_eq!(parse_time(bad), None, "{bad}");
         }

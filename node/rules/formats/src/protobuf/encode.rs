@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use jiff::civil::DateTime;
+use jiff::fmt::temporal::Pieces;
 
 use super::types::{Coding, Declared, Field, KEY, Mapping, Message, Types, VALUE};
 use super::wire::{GROUP_END, GROUP_START, put_bits, put_bytes, put_integer, put_tag};
@@ -259,19 +259,12 @@ fn snake_case(path: &str) -> String {
 
 /// The seconds and the nanoseconds of `2026-03-01T12:00:00.250Z`, or of a time with an offset such as `+01:00`.
 fn timestamp(text: &str) -> Option<(i64, i32)> {
-    let (local, offset) = text.split_at(text.rfind(['Z', 'z', '+', '-']).filter(|at| *at >= 19)?);
-    let minutes = match offset.split_at(1) {
-        ("Z" | "z", "") => 0,
-        (sign @ ("+" | "-"), time) => {
-            let time: jiff::civil::Time = time.parse().ok()?;
-            (i64::from(time.hour()) * 60 + i64::from(time.minute()))
-                * if sign == "-" { -1 } else { 1 }
-        }
-        _ => return None,
-    };
-    let local = local.parse().ok().filter(|it: &DateTime| it.year() > 0)?;
-    let nanos = local.duration_since(DateTime::constant(1970, 1, 1, 0, 0, 0, 0)).as_nanos();
-    Some((nanos.div_euclid(1_000_000_000) as i64 - 60 * minutes, local.subsec_nanosecond()))
+    // A `jiff::Timestamp` ends a day before the last time of Protobuf.
+    let pieces = Pieces::parse(text).ok().filter(|it| it.date().year() > 0)?;
+    let local = pieces.date().to_datetime(pieces.time()?);
+    let epoch = pieces.to_numeric_offset()?.to_datetime(jiff::Timestamp::UNIX_EPOCH);
+    let nanos = local.duration_since(epoch).as_nanos();
+    Some((nanos.div_euclid(1_000_000_000) as i64, local.subsec_nanosecond()))
 }
 
 /// The seconds and the nanoseconds of `-1.5s`. Both have the sign.
