@@ -159,9 +159,7 @@ fn program() -> PathBuf {
 
 /// A path as one word of a shell.
 fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    shlex::try_quote(&path.to_string_lossy()).expect("a path has no NUL").into_owned()
 }
 
 /// Locks the directory, and checks that it is new or has a cluster of this size.

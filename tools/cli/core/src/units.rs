@@ -2,35 +2,21 @@
 
 use std::time::Duration;
 
+use bytesize::ByteSize;
+
 /// Bytes: a number, or one with kB, MB, GB, TB (1,000s) or KiB, MiB, GiB, TiB (1,024s).
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let (number, unit) = split(text);
-    let each: u64 = match unit.to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" | "kb" => 1000,
-        "m" | "mb" => 1_000_000,
-        "g" | "gb" => 1_000_000_000,
-        "t" | "tb" => 1_000_000_000_000,
-        "kib" => 1 << 10,
-        "mib" => 1 << 20,
-        "gib" => 1 << 30,
-        "tib" => 1 << 40,
-        _ => return Err("expected bytes, such as 16384, 16KiB or 1MB".to_owned()),
-    };
-    let number: f64 = number.parse().map_err(|_| "expected a number of bytes".to_owned())?;
-    let bytes = number * each as f64;
-    if (0.0..=i64::MAX as f64).contains(&bytes) {
-        Ok(bytes as u64)
-    } else {
-        Err("too many bytes".to_owned())
-    }
+    let size = text.trim().parse::<ByteSize>();
+    let bytes = size.map_err(|_| "expected bytes, such as 16384, 16KiB or 1MB")?.as_u64();
+    if i64::try_from(bytes).is_ok() { Ok(bytes) } else { Err("too many bytes".to_owned()) }
 }
 
 /// A time span: a number with ms, s, m, h or d; seconds without.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let wrong = || "expected a time span, such as 500ms, 30s or 5m".to_owned();
-    let (number, unit) = split(text);
-    let number: f64 = number.parse().map_err(|_| wrong())?;
+    let text = text.trim();
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let number: f64 = number.trim().parse().map_err(|_| wrong())?;
     let seconds = match unit {
         "ms" => number / 1000.0,
         "" | "s" => number,
@@ -45,12 +31,6 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// The value of an option that may come from a variable. A Kubernetes Secret often ends with a line end.
 pub fn trimmed<T: std::str::FromStr>(text: &str) -> Result<T, T::Err> {
     text.trim().parse()
-}
-
-fn split(text: &str) -> (&str, &str) {
-    let text = text.trim();
-    let end = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
-    (text[..end].trim(), text[end..].trim())
 }
 
 #[cfg(test)]

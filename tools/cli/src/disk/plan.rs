@@ -1,6 +1,7 @@
 //! The steps that make an encrypted disk for a node. They are decided before anything is changed, and each can be
 //! read as a shell command.
 
+use std::borrow::Cow;
 use std::fmt::{self, Display, Formatter};
 
 use crate::commands::new_owner::SERVICE_USER;
@@ -251,12 +252,8 @@ impl Display for Program {
 }
 
 /// A word as a shell takes it for itself.
-fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,@+%".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', "'\\''"))
+fn quoted(word: &str) -> Cow<'_, str> {
+    shlex::Quoter::new().allow_nul(true).quote(word).expect("each character is allowed")
 }
 
 #[cfg(test)]
@@ -291,13 +288,13 @@ mod tests {
                      --key-size 512 --sector-size 4096 --pbkdf pbkdf2 --pbkdf-force-iterations 1000 \
                      --uuid {uuid} --key-file - /dev/nvme1n1"
                 ),
-                "PASSWORD=\"$KEY\" systemd-cryptenroll --tpm2-device=auto --tpm2-pcrs=7 /dev/nvme1n1",
+                "PASSWORD=\"$KEY\" systemd-cryptenroll '--tpm2-device=auto' '--tpm2-pcrs=7' /dev/nvme1n1",
                 &format!(
                     "echo 'disk1 UUID={uuid} none luks,discard,no-read-workqueue,no-write-workqueue,nofail,tpm2-device=auto' >>/etc/crypttab"
                 ),
                 "systemctl daemon-reload",
                 "systemctl start systemd-cryptsetup@disk1.service",
-                "mkfs.xfs -d agcount=32 /dev/mapper/disk1",
+                "mkfs.xfs -d 'agcount=32' /dev/mapper/disk1",
                 "echo '/dev/mapper/disk1 /var/lib/flowstone/disk1 xfs \
                  noatime,lazytime,nofail,x-systemd.device-timeout=90s,x-systemd.before=flowstone.service,x-systemd.before=flowstone.slice 0 0' >>/etc/fstab",
                 "systemctl daemon-reload",
@@ -324,12 +321,12 @@ mod tests {
     #[test]
     fn names_of_devices_and_disks_stay_words() {
         let odd = Wanted { device: "/dev/a b;'$(reboot)'".to_owned(), ..wanted() };
-        assert_eq!(shown(&odd)[0], r"wipefs --all '/dev/a b;'\''$(reboot)'\'''");
+        assert_eq!(shown(&odd)[0], r#"wipefs --all "/dev/a b;'"'$(reboot)'"'""#);
         let Action::Run(wipe) = &steps(&odd)[0].action else { panic!("it runs a program") };
         assert_eq!(wipe.words, ["--all", &*odd.device]);
         // systemd reads a hyphen in the name of a unit as a slash.
         let hyphen = shown(&Wanted { name: "fast-1".to_owned(), ..wanted() });
-        assert_eq!(hyphen[5], r"systemctl start 'systemd-cryptsetup@fast\x2d1.service'");
+        assert_eq!(hyphen[5], r#"systemctl start "systemd-cryptsetup@fast\\x2d1.service""#);
         for bad in ["", "-a", "a b", "a/b", "a\n", "#a", "..", "ü", &"a".repeat(65)] {
             assert!(parse_name(bad).is_err(), "{bad:?}");
         }
