@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -49,7 +49,8 @@ pub fn write(
         .mode(0o600)
         .open(path)
         .with_context(|| format!("cannot write {}", path.display()))?;
-    file.write_all(&tar(&files, now_seconds))
+    tar(&files, now_seconds)
+        .and_then(|archive| file.write_all(&archive))
         .and_then(|()| file.sync_all())
         .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(files.into_iter().map(|(name, _)| name).collect())
@@ -135,35 +136,20 @@ fn describe(cluster: &ClusterFacts) -> Value {
     })
 }
 
-const BLOCK: usize = 512;
-
 /// A POSIX tar (ustar) of regular files.
-fn tar(files: &[(String, Vec<u8>)], now_seconds: u64) -> Vec<u8> {
-    let mut archive = Vec::new();
+fn tar(files: &[(String, Vec<u8>)], now_seconds: u64) -> io::Result<Vec<u8>> {
+    let mut archive = tar::Builder::new(Vec::new());
     for (name, bytes) in files {
-        let mut header = [0_u8; BLOCK];
-        let mut put =
-            |at: usize, text: &str| header[at..at + text.len()].copy_from_slice(text.as_bytes());
+        let mut header = tar::Header::new_ustar();
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(now_seconds);
+        header.set_size(bytes.len() as u64);
         let name = format!("flowstone-support/{}", name.trim_start_matches('/'));
-        assert!(name.len() < 100, "{name} is too long for a tar");
-        put(0, &name);
-        put(100, "0000600");
-        put(108, "0000000");
-        put(116, "0000000");
-        put(124, &format!("{:011o}", bytes.len()));
-        put(136, &format!("{now_seconds:011o}"));
-        put(148, "        "); // The checksum counts as spaces.
-        put(156, "0");
-        put(257, "ustar\0");
-        put(263, "00");
-        let sum: u32 = header.iter().copied().map(u32::from).sum();
-        header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
-        archive.extend_from_slice(&header);
-        archive.extend_from_slice(bytes);
-        archive.resize(archive.len().next_multiple_of(BLOCK), 0);
+        archive.append_data(&mut header, name, &bytes[..])?;
     }
-    archive.resize(archive.len() + 2 * BLOCK, 0);
-    archive
+    archive.into_inner()
 }
 
 #[cfg(test)]
@@ -199,7 +185,7 @@ mod tests {
                 file: Some(path.clone()),
                 root: root.clone(),
             });
-            let all = String::from_utf8(tar(&contents(&facts, &root), 0)).unwrap();
+            let all = String::from_utf8(tar(&contents(&facts, &root), 0).unwrap()).unwrap();
             assert!(all.contains(key) && !all.contains("hunter2"), "{typed}: {all}");
         }
         std::fs::remove_dir_all(&root.0).unwrap();
@@ -218,7 +204,7 @@ mod tests {
             .spawn()
             .expect("each Linux has tar");
         let mut stdin = child.stdin.take().unwrap();
-        stdin.write_all(&tar(&files, 1_800_000_000)).unwrap();
+        stdin.write_all(&tar(&files, 1_800_000_000).unwrap()).unwrap();
         drop(stdin);
         let done = child.wait_with_output().unwrap();
         assert!(done.status.success());

@@ -1,13 +1,12 @@
 //! What differs between two versions: their lines, and whether each one reads the records of the other.
 
 use flowstone_formats::Schema;
+use similar::{Algorithm, DiffTag, capture_diff_slices};
 
 use super::{Subjects, Version};
 
 /// The unchanged lines that are shown around a change.
 const CONTEXT_LINES: usize = 3;
-/// Beyond so many changed lines, all lines count as changed. Memory grows with its square.
-const EDITS_MAX: usize = 1_000;
 
 /// A line of a difference.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -89,60 +88,22 @@ impl Difference {
     }
 }
 
-/// All lines of both texts, with as few changes as possible.
+/// All lines of both texts, with few changes.
 fn compare(old: &[String], new: &[String]) -> Vec<Line> {
     // A new last member of a JSON object gives the line before it a comma, which is no change.
-    let is_same =
-        |(old, new): &(&String, &String)| old.trim_end_matches(',') == new.trim_end_matches(',');
-    let common = |x: usize, y: usize| old[x..].iter().zip(&new[y..]).take_while(is_same).count();
-    // Myers' algorithm. `rounds[edits][added]` is the furthest line of `old` after so many edits, of which so many are additions.
-    let mut rounds = vec![vec![Some(common(0, 0))]];
-    let line_of_new = |x: usize, edits: usize, added: usize| x + added - (edits - added);
-    // The line of `old` after the last edit, and whether that edit is an addition.
-    let step = |before: &[Option<usize>], added: usize| {
-        let removal = before.get(added).copied().flatten().map(|x| (x + 1, false));
-        let addition = added.checked_sub(1).and_then(|at| before[at]).map(|x| (x, true));
-        let fits = |(x, _): &(usize, bool)| {
-            *x <= old.len() && line_of_new(*x, before.len(), added) <= new.len()
-        };
-        removal.filter(fits).max(addition.filter(fits))
-    };
-    let end = loop {
-        let edits = rounds.len() - 1;
-        let last = &rounds[rounds.len() - 1];
-        let is_end = |added: &usize| {
-            last[*added] == Some(old.len()) && line_of_new(old.len(), edits, *added) == new.len()
-        };
-        let end = (0..=edits).find(is_end);
-        if end.is_some() || edits == EDITS_MAX {
-            break end;
-        }
-        let furthest =
-            |added| step(last, added).map(|(x, _)| x + common(x, line_of_new(x, edits + 1, added)));
-        rounds.push((0..=edits + 1).map(furthest).collect());
-    };
-    let Some(mut added) = end else {
-        let removed = old.iter().cloned().map(Line::Removed);
-        let added = new.iter().cloned().map(Line::Added);
-        return removed.chain(added).collect();
-    };
+    let [old_keys, new_keys] =
+        [old, new].map(|lines| lines.iter().map(|it| it.trim_end_matches(',')).collect::<Vec<_>>());
     let mut lines = Vec::new();
-    let mut y = new.len();
-    for edits in (1..rounds.len()).rev() {
-        let (x, is_addition) =
-            step(&rounds[edits - 1], added).expect("the end was reached this way");
-        let start = line_of_new(x, edits, added);
-        lines.extend(new[start..y].iter().rev().cloned().map(Line::Same));
-        lines.push(if is_addition {
-            Line::Added(new[start - 1].clone())
+    for part in capture_diff_slices(Algorithm::Myers, &old_keys, &new_keys) {
+        let old_lines = old[part.old_range()].iter().cloned();
+        let new_lines = new[part.new_range()].iter().cloned();
+        if part.tag() == DiffTag::Equal {
+            lines.extend(new_lines.map(Line::Same));
         } else {
-            Line::Removed(old[x - 1].clone())
-        });
-        y = start - usize::from(is_addition);
-        added -= usize::from(is_addition);
+            lines.extend(old_lines.map(Line::Removed));
+            lines.extend(new_lines.map(Line::Added));
+        }
     }
-    lines.extend(new[..y].iter().rev().cloned().map(Line::Same));
-    lines.reverse();
     lines
 }
 
