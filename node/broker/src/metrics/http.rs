@@ -12,12 +12,12 @@ use crate::daemon::systemd::is_catching_up;
 use crate::metrics;
 use crate::network::listener::bind_one;
 use anyhow::{Context, anyhow};
-use bytes::Bytes;
 use flowstone_base::life::Stage;
 use flowstone_base::node::Served;
 use flowstone_base::peer_log::PeerLog;
 use flowstone_config::{Config, Described, METRICS_LISTENER, Source, server_key};
-use flowstone_http::Request;
+use flowstone_http::{Answer, Request, StatusCode};
+use flowstone_links::http::Accepted;
 use flowstone_runtime::local::Semaphore;
 use flowstone_runtime::{Buffer, Connection, Listener, SocketOptions, deadline, now, sleep, spawn};
 use flowstone_security::tls::load::Loaded;
@@ -45,6 +45,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
 /// The first byte of a TLS handshake (RFC 8446, 5.1). No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 22;
+/// The media type of Prometheus' text format.
+const EXPOSITION: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Tells how far the node is. It is empty until the first shard runs.
 #[derive(Default)]
@@ -148,23 +150,21 @@ struct Port {
 }
 
 impl Port {
-    /// Performs the TLS handshake if the peer begins one. Returns the stream, whether it has TLS, and the start of its request.
-    async fn open(&self, connection: &Connection) -> Option<(Stream, bool, Buffer)> {
-        let plain = Stream::plain(connection.clone());
-        let buffer = Buffer::with_capacity(REQUEST_BYTES_MAX);
-        let Some(first_tls) = &self.first_tls else { return Some((plain, false, buffer)) };
-        let (received, mut buffer) = connection.recv_upto(buffer, 1).await;
+    /// Performs the TLS handshake if the peer begins one. Also returns whether it did.
+    async fn open(&self, connection: &Connection) -> Option<(Accepted, bool)> {
+        let plain = |received| (Accepted::new(Stream::plain(connection.clone()), received), false);
+        let Some(first_tls) = &self.first_tls else { return Some(plain(Vec::new())) };
+        let (received, buffer) = connection.recv_upto(Buffer::with_capacity(1), 1).await;
         received.ok()?;
         if *buffer.first()? != TLS_HANDSHAKE {
-            return Some((plain, false, buffer));
+            return Some(plain(buffer.to_vec()));
         }
         let current = self.status.0.get().and_then(|shard| shard.security.tls.of(METRICS_LISTENER));
         let mut session = current.as_ref().unwrap_or(first_tls).accept();
         session.receive(&buffer, &mut Vec::new()).ok()?;
-        buffer.clear();
         let stream = Stream::secured(connection.clone(), session);
         match stream.handshake(&self.turns).await {
-            Ok(()) => return Some((stream, true, buffer)),
+            Ok(()) => return Some((Accepted::new(stream, Vec::new()), true)),
             Err(HandshakeError::Lost(_)) => {}
             Err(why) => self.log.line(|left_out| {
                 warn!(peer = %connection.peer(), left_out, "closed a connection to the metrics listener: {why}");
@@ -178,10 +178,11 @@ impl Port {
         let peer = connection.peer().ip().to_canonical();
         let is_own = peer == Ipv4Addr::LOCALHOST || peer == connection.local().ip().to_canonical();
         if self.first_tls.is_some() && !has_tls && !is_own {
-            return Some(Answer::text("403 Forbidden", "use https\n"));
+            return Some(Answer::text(StatusCode::FORBIDDEN, "use https"));
         }
         let is_right = flowstone_tls::equal(self.login.as_ref()?.as_bytes(), &asked.login);
-        (!is_right).then(|| Answer::text(UNAUTHORIZED, "the user or the password is wrong\n"))
+        let wrong = Answer::text(StatusCode::UNAUTHORIZED, "the user or the password is wrong");
+        (!is_right).then(|| wrong.with("WWW-Authenticate", "Basic realm=\"flowstone\""))
     }
 }
 
@@ -215,62 +216,15 @@ async fn accept(listener: Listener, port: Rc<Port>) {
 
 /// Answers the one request of the connection that came as this `number`.
 async fn respond(connection: &Connection, number: u64, port: &Port) {
-    let Some((stream, has_tls, buffer)) = port.open(connection).await else { return };
-    let Some(asked) = request(&stream, buffer).await else { return };
+    let Some((mut accepted, has_tls)) = port.open(connection).await else { return };
+    let Some(asked) = accepted.get(REQUEST_BYTES_MAX).await else { return };
     port.silent.borrow_mut().remove(&number);
-    let for_metrics = asked.as_ref().ok().filter(|asked| asked.path == "/metrics");
-    let refusal = for_metrics.and_then(|asked| port.refusal(asked, connection, has_tls));
-    let is_exposition = for_metrics.is_some() && refusal.is_none();
-    let _turn = if is_exposition { Some(port.expositions.acquire().await) } else { None };
-    let Answer { status: line, kind, body } = match (&asked, refusal) {
-        (_, Some(refusal)) => refusal,
-        (Ok(asked), None) => answer(asked, &port.status).await,
-        (Err(line), None) => Answer::text(line, format!("{line}\n")),
-    };
-    let asks =
-        if line == UNAUTHORIZED { "WWW-Authenticate: Basic realm=\"flowstone\"\r\n" } else { "" };
-    let head = format!(
-        "HTTP/1.1 {line}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n{asks}Connection: close\r\n\r\n",
-        body.len()
-    );
-    let head_only = asked.is_ok_and(|asked| asked.is_head);
-    let mut parts = vec![Bytes::from(head)];
-    parts.extend((!head_only && !body.is_empty()).then(|| Bytes::from(body)));
-    // An error means that the peer is gone.
-    if stream.send(parts).await.is_ok() {
-        stream.close().await;
+    let is_for_metrics = asked.path == "/metrics";
+    if is_for_metrics && let Some(refusal) = port.refusal(&asked, connection, has_tls) {
+        return accepted.send_last(refusal).await;
     }
-}
-
-struct Answer {
-    status: &'static str,
-    kind: &'static str,
-    body: String,
-}
-
-impl Answer {
-    fn text(status: &'static str, body: impl Into<String>) -> Self {
-        let kind = "text/plain; charset=utf-8";
-        Self { status, kind, body: body.into() }
-    }
-}
-
-const OK: &str = "200 OK";
-const UNAUTHORIZED: &str = "401 Unauthorized";
-const UNAVAILABLE: &str = "503 Service Unavailable";
-
-/// Reads the request. A bad one gives the status line of the answer. Returns `None` if none came.
-async fn request(stream: &Stream, mut buffer: Buffer) -> Option<Result<Request, &'static str>> {
-    loop {
-        let received;
-        (received, buffer) = stream.recv(buffer).await;
-        if received.ok()? == 0 {
-            return None;
-        }
-        if let Some(parsed) = Request::parse(&buffer, REQUEST_BYTES_MAX).transpose() {
-            return Some(parsed);
-        }
-    }
+    let _turn = if is_for_metrics { Some(port.expositions.acquire().await) } else { None };
+    accepted.send_last(answer(&asked, &port.status).await).await;
 }
 
 /// Whether a replica of a partition or of the metadata log has yet to catch up.
@@ -286,26 +240,28 @@ async fn answer(asked: &Request, status: &Status) -> Answer {
     let broker = status.0.get();
     let stage = broker.map_or(Stage::Starting, |broker| broker.life.stage());
     match asked.path.as_str() {
-        "/healthz" => Answer::text(OK, "ok\n"),
+        "/healthz" => Answer::text(StatusCode::OK, "ok"),
         "/readyz" => match stage {
             Stage::Ready if asked.query == "insync" && is_behind(broker).await => {
-                Answer::text(UNAVAILABLE, "replicas are not in sync\n")
+                Answer::text(StatusCode::SERVICE_UNAVAILABLE, "replicas are not in sync")
             }
             // The hook of the Helm chart asks which values this pod runs.
-            Stage::Ready if asked.query == "revision" => {
-                Answer::text(OK, std::env::var("FLOWSTONE_POD_REVISION").unwrap_or_default() + "\n")
+            Stage::Ready if asked.query == "revision" => Answer::text(
+                StatusCode::OK,
+                &std::env::var("FLOWSTONE_POD_REVISION").unwrap_or_default(),
+            ),
+            Stage::Ready => Answer::text(StatusCode::OK, "ready"),
+            Stage::Starting => Answer::text(StatusCode::SERVICE_UNAVAILABLE, "starting"),
+            Stage::Stopping | Stage::Ended => {
+                Answer::text(StatusCode::SERVICE_UNAVAILABLE, "stopping")
             }
-            Stage::Ready => Answer::text(OK, "ready\n"),
-            Stage::Starting => Answer::text(UNAVAILABLE, "starting\n"),
-            Stage::Stopping | Stage::Ended => Answer::text(UNAVAILABLE, "stopping\n"),
         },
         "/metrics" => match broker {
-            Some(broker) => Answer {
-                kind: "text/plain; version=0.0.4; charset=utf-8",
-                ..Answer::text(OK, metrics::exposition(broker).await)
-            },
-            None => Answer::text(UNAVAILABLE, "starting\n"),
+            Some(broker) => {
+                Answer::new(StatusCode::OK, EXPOSITION, metrics::exposition(broker).await)
+            }
+            None => Answer::text(StatusCode::SERVICE_UNAVAILABLE, "starting"),
         },
-        _ => Answer::text("404 Not Found", "there are /metrics, /healthz and /readyz\n"),
+        _ => Answer::text(StatusCode::NOT_FOUND, "there are /metrics, /healthz and /readyz"),
     }
 }

@@ -5,13 +5,13 @@
 use super::calls;
 use super::logins::Session;
 use crate::broker::Broker;
-use bytes::Bytes;
 use flowstone_base::budget::{Growing, Held};
 use flowstone_base::life::Stage;
 use flowstone_base::node::ListenerPlan;
-use flowstone_http::{HttpError, RequestHead};
+use flowstone_http::{Answer, RequestHead, StatusCode};
+use flowstone_links::http::{Accepted, Unread};
 use flowstone_registry::{ApiError, BODY_BYTES_MAX, Call, Response};
-use flowstone_runtime::{Buffer, Connection, PAGE_BYTES, offload_costly, open_files_max};
+use flowstone_runtime::{Connection, offload_costly, open_files_max};
 use flowstone_security::identity::Identity;
 use flowstone_security::login::settings::{Logins, Method};
 use flowstone_tls::PrincipalRules;
@@ -66,8 +66,8 @@ pub async fn serve(broker: Rc<Broker>, entrance: Arc<Entrance>, socket: Connecti
         None => true,
     };
     let mut session = Session::default();
-    let mut received = Vec::new();
-    while is_admitted && peer.exchange(&mut client, &mut session, &mut received).await {}
+    let mut accepted = Accepted::new(peer.stream.clone(), Vec::new());
+    while is_admitted && peer.exchange(&mut client, &mut session, &mut accepted).await {}
     peer.wait(FAREWELL_MAX, peer.stream.close()).await;
     connections.count.update(|count| count - 1);
 }
@@ -76,24 +76,6 @@ struct Peer<'a> {
     broker: &'a Rc<Broker>,
     logins: Option<&'a Logins>,
     stream: Stream,
-}
-
-/// Why a request was not read to its end. The connection ends.
-enum Unread {
-    Closed,
-    Refused(ApiError),
-}
-
-/// From a status line of node/protocol/http.
-impl From<&'static str> for Unread {
-    fn from(line: &'static str) -> Self {
-        let (status, reason) = line.split_once(' ').expect("a status line has a reason");
-        let status = status.parse().expect("a status is a number");
-        Self::Refused(match status {
-            413 => ApiError::new(status, format!("a body may have at most {BODY_BYTES_MAX} bytes")),
-            _ => ApiError::new(status, reason),
-        })
-    }
 }
 
 impl Peer<'_> {
@@ -120,39 +102,44 @@ impl Peer<'_> {
         false
     }
 
-    /// Answers one request. `received` has the bytes that are not read yet. Returns whether another request may follow.
+    /// Answers one request. Returns whether another request may follow.
     async fn exchange(
         &self,
         client: &mut Identity,
         session: &mut Session,
-        received: &mut Vec<u8>,
+        accepted: &mut Accepted,
     ) -> bool {
-        let head = match self.wait(IDLE_MAX, self.read_head(received)).await {
+        let head = match self.wait(IDLE_MAX, accepted.head(HEAD_BYTES_MAX)).await {
             Ok(head) => head,
-            Err(unread) => return self.give_up(unread, false).await,
+            Err(unread) => return self.give_up(accepted, error_of(unread)).await,
         };
-        let is_head = head.method == "HEAD";
         if self.broker.life.stage() >= Stage::Stopping {
-            return self.give_up("503 The broker is shutting down".into(), is_head).await;
+            let stopping = ApiError::new(503, "The broker is shutting down");
+            return self.give_up(accepted, Some(stopping)).await;
         }
         if let Some(logins) = self.logins
             && !session.log_in(self.broker, logins, &head, client).await
         {
-            return self.give_up(Unread::Refused(ApiError::unauthorized()), is_head).await;
+            return self.give_up(accepted, Some(ApiError::unauthorized())).await;
         }
         let mut memory = Growing::new(&self.broker.registry().bodies);
-        let body = match self.wait(TRANSFER_MAX, self.read_body(&head, received, &mut memory)).await
-        {
-            Ok(body) => body,
-            Err(unread) => return self.give_up(unread, is_head).await,
+        let reserve = async |bytes: usize| {
+            if bytes > OWN_BODY_BYTES {
+                memory.grow(bytes as u64).await;
+            }
         };
+        let body =
+            match self.wait(TRANSFER_MAX, accepted.body(&head, BODY_BYTES_MAX, reserve)).await {
+                Ok(body) => body,
+                Err(unread) => return self.give_up(accepted, error_of(unread)).await,
+            };
         let (response, _held) = match self.answer(client, &head, body).await {
             Ok((response, held)) => (response, Some(held)),
             Err(error) => (error.response(), None),
         };
         drop(memory);
         let keeps = head.keeps_connection() && !self.stream.is_expiring();
-        self.send(response, is_head, keeps).await && keeps
+        self.send(accepted, response, keeps).await && keeps
     }
 
     async fn answer(
@@ -181,85 +168,35 @@ impl Peer<'_> {
         calls::answer(self.broker, client, call, method == "DELETE").await
     }
 
-    async fn read_head(&self, received: &mut Vec<u8>) -> Result<RequestHead, Unread> {
-        loop {
-            if let Some(head) = RequestHead::parse(received, HEAD_BYTES_MAX)? {
-                received.drain(..head.bytes);
-                return Ok(head);
-            }
-            received.extend_from_slice(&self.receive(PAGE_BYTES).await?);
-        }
-    }
-
-    async fn read_body(
-        &self,
-        head: &RequestHead,
-        received: &mut Vec<u8>,
-        memory: &mut Growing,
-    ) -> Result<Vec<u8>, Unread> {
-        let invalid = |why| match why {
-            HttpError::TooLarge(_) => Unread::from("413 Content Too Large"),
-            _ => Unread::from("400 The chunks of the body are invalid"),
-        };
-        let mut parser = head.body(BODY_BYTES_MAX)?;
-        parser.feed(received).map_err(invalid)?;
-        if head.expects_continue() && !parser.is_complete() {
-            let interim = Bytes::from_static(b"HTTP/1.1 100 Continue\r\n\r\n");
-            self.stream.send(vec![interim]).await.map_err(|_| Unread::Closed)?;
-        }
-        while !parser.is_complete() {
-            parser.feed(&self.receive(OWN_BODY_BYTES).await?).map_err(invalid)?;
-            let bytes = parser.body().len();
-            if bytes > OWN_BODY_BYTES {
-                memory.grow(bytes as u64).await;
-            }
-        }
-        let body;
-        (body, *received) = parser.into_body();
-        Ok(body)
-    }
-
-    async fn receive(&self, bytes_max: usize) -> Result<Buffer, Unread> {
-        match self.stream.recv_upto(Buffer::with_capacity(bytes_max), bytes_max).await {
-            (Ok(1..), buffer) => Ok(buffer),
-            _ => Err(Unread::Closed),
-        }
-    }
-
-    /// Ends the connection, after a response if there is one. Returns false.
-    async fn give_up(&self, unread: Unread, is_head: bool) -> bool {
-        if let Unread::Refused(error) = unread
-            && self.send(error.response(), is_head, false).await
+    /// Ends the connection, after the response for an `error`. Returns false.
+    async fn give_up(&self, accepted: &Accepted, error: Option<ApiError>) -> bool {
+        if let Some(error) = error
+            && self.send(accepted, error.response(), false).await
         {
-            self.wait(FAREWELL_MAX, async { while self.receive(OWN_BODY_BYTES).await.is_ok() {} })
-                .await;
+            self.wait(FAREWELL_MAX, accepted.discard_rest()).await;
         }
         false
     }
 
     /// Returns whether the response was sent.
-    async fn send(&self, response: Response, is_head: bool, keeps: bool) -> bool {
+    async fn send(&self, accepted: &Accepted, response: Response, keeps: bool) -> bool {
         let Response { status, content_type, body } = response;
         *self.broker.registry().shared.responses().entry(status).or_default() += 1;
-        let head = format!(
-            "HTTP/1.1 {status} {}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\nX-Content-Type-Options: nosniff\r\n{}Connection: {}\r\n\r\n",
-            reason(status),
-            body.len(),
-            if status == 401 { self.challenge() } else { "" },
-            if keeps { "keep-alive" } else { "close" },
-        );
-        let mut parts = vec![Bytes::from(head)];
-        parts.extend((!is_head && !body.is_empty()).then(|| Bytes::from(body)));
-        self.wait(TRANSFER_MAX, self.stream.send(parts)).await.is_ok()
+        let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let mut answer = Answer::new(status, content_type, body);
+        if status == StatusCode::UNAUTHORIZED {
+            answer = answer.with("WWW-Authenticate", self.challenge());
+        }
+        self.wait(TRANSFER_MAX, accepted.send(answer, keeps)).await
     }
 
-    /// The header that names the scheme of the credentials.
+    /// Names the scheme of the credentials.
     fn challenge(&self) -> &'static str {
         let mut mechanisms = self.logins.iter().flat_map(|logins| &logins.mechanisms);
         if mechanisms.any(|it| matches!(it.method, Method::Plain(_) | Method::Scram(_))) {
-            "WWW-Authenticate: Basic realm=\"flowstone\"\r\n"
+            "Basic realm=\"flowstone\""
         } else {
-            "WWW-Authenticate: Bearer realm=\"flowstone\"\r\n"
+            "Bearer realm=\"flowstone\""
         }
     }
 
@@ -286,20 +223,12 @@ fn check_media_type(head: &RequestHead) -> Result<(), ApiError> {
     Err(ApiError::new(415, text))
 }
 
-const fn reason(status: u16) -> &'static str {
-    match status {
-        200 => "OK",
-        401 => "Unauthorized",
-        403 => "Forbidden",
-        404 => "Not Found",
-        405 => "Method Not Allowed",
-        409 => "Conflict",
-        413 => "Content Too Large",
-        415 => "Unsupported Media Type",
-        422 => "Unprocessable Content",
-        431 => "Request Header Fields Too Large",
-        503 => "Service Unavailable",
-        500.. => "Internal Server Error",
-        _ => "Bad Request",
-    }
+/// The error for a request that was not read. `None` if the client is gone.
+fn error_of(unread: Unread) -> Option<ApiError> {
+    let Unread::Refused(status) = unread else { return None };
+    let message = match status {
+        StatusCode::PAYLOAD_TOO_LARGE => format!("a body may have at most {BODY_BYTES_MAX} bytes"),
+        _ => status.canonical_reason().unwrap_or_default().to_owned(),
+    };
+    Some(ApiError::new(status.as_u16().into(), message))
 }

@@ -1,7 +1,9 @@
 //! HTTP/1.1 calls to a server that the operator has named: an identity provider, OPA, or an object store.
 //!
 //! A [`Server`] has the connections of one shard, and an [`Endpoint`] makes small calls to one URL. No redirect is followed.
+//! [`Accepted`] is the other side: a connection to one of our own HTTP ports.
 
+mod accepted;
 mod connection;
 mod proxy;
 mod server;
@@ -9,6 +11,7 @@ mod server;
 mod tests;
 mod url;
 
+pub use accepted::{Accepted, Unread};
 pub use flowstone_http::{Head, HttpError, Response};
 pub use proxy::Proxy;
 pub use server::{Call, Request, Server};

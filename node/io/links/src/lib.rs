@@ -4,7 +4,7 @@
 //! A [`Link`] is one connection to one address. It connects at its first use, and reconnects after
 //! a failure. [`Links`] holds the links of one shard. `flowstone_client` asks for the API versions
 //! and authenticates. Requests and responses are messages of `flowstone_schema` or of
-//! `flowstone_wire`. [`http`] calls HTTP servers, such as an OAuth provider.
+//! `flowstone_wire`. [`http`] calls HTTP servers, such as an OAuth provider, and serves our own HTTP ports.
 
 mod address;
 mod connection;

@@ -1,15 +1,14 @@
 //! Reads an HTTP/1.1 request (RFC 9112).
 //!
 //! [`RequestHead`] is any request, and gives a parser for its body. [`Request`] is for the servers that only show things: the
-//! metrics of a node, the metrics of a mirror, and the console. They serve GET and HEAD, and read no body.
+//! metrics, the probes of a pod, and the console. They serve GET and HEAD, and read no body.
 
 use crate::response::Parser;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use http::StatusCode;
 
 /// Maximum number of header lines.
 const HEADERS_MAX: usize = 64;
-const BAD_REQUEST: &str = "400 Bad Request";
-const TOO_LARGE: &str = "431 Request Header Fields Too Large";
 
 /// The request line and the headers of a request.
 pub struct RequestHead {
@@ -26,16 +25,16 @@ pub struct RequestHead {
 impl RequestHead {
     /// Reads the bytes that have arrived. Returns `None` while the head is incomplete and shorter than `bytes_max`. An error
     /// is the status that refuses the request.
-    pub fn parse(bytes: &[u8], bytes_max: usize) -> Result<Option<Self>, &'static str> {
+    pub fn parse(bytes: &[u8], bytes_max: usize) -> Result<Option<Self>, StatusCode> {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut head = httparse::Request::new(&mut headers);
         let bytes = match head.parse(bytes) {
             Ok(httparse::Status::Complete(bytes)) => bytes,
             Ok(httparse::Status::Partial) if bytes.len() < bytes_max => return Ok(None),
             Ok(httparse::Status::Partial) | Err(httparse::Error::TooManyHeaders) => {
-                return Err(TOO_LARGE);
+                return Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
             }
-            Err(_) => return Err(BAD_REQUEST),
+            Err(_) => return Err(StatusCode::BAD_REQUEST),
         };
         let header = |it: &httparse::Header<'_>| {
             (it.name.to_owned(), String::from_utf8_lossy(it.value).into_owned())
@@ -88,19 +87,19 @@ impl RequestHead {
 
     /// A parser for the body, which may be empty. An error is the status that refuses the request. Two lengths are refused,
     /// because a proxy may have used the other one.
-    pub fn body(&self, bytes_max: usize) -> Result<Parser, &'static str> {
+    pub fn body(&self, bytes_max: usize) -> Result<Parser, StatusCode> {
         let mut codings = self.values("transfer-encoding");
         let mut lengths = self.values("content-length");
         let length = match (codings.next(), lengths.next(), codings.next().or(lengths.next())) {
             (None, None, _) => Some(0),
             (Some(coding), None, None) if coding.eq_ignore_ascii_case("chunked") => None,
             (None, Some(text), None) if text.starts_with(|it: char| it.is_ascii_digit()) => {
-                Some(text.parse().map_err(|_| BAD_REQUEST)?)
+                Some(text.parse().map_err(|_| StatusCode::BAD_REQUEST)?)
             }
-            _ => return Err(BAD_REQUEST),
+            _ => return Err(StatusCode::BAD_REQUEST),
         };
         if length.is_some_and(|length| length > bytes_max) {
-            return Err("413 Content Too Large");
+            return Err(StatusCode::PAYLOAD_TOO_LARGE);
         }
         Ok(Parser::of_body(length, bytes_max))
     }
@@ -108,8 +107,6 @@ impl RequestHead {
 
 /// A GET or HEAD request.
 pub struct Request {
-    /// Whether the response must not have a body.
-    pub is_head: bool,
     /// The path, without the query.
     pub path: String,
     /// The query, not decoded.
@@ -119,19 +116,17 @@ pub struct Request {
 }
 
 impl Request {
-    /// As [`RequestHead::parse`]. Other methods are refused.
-    pub fn parse(bytes: &[u8], bytes_max: usize) -> Result<Option<Self>, &'static str> {
-        let Some(head) = RequestHead::parse(bytes, bytes_max)? else { return Ok(None) };
+    /// Refuses other methods.
+    pub fn of(head: &RequestHead) -> Result<Self, StatusCode> {
         if !matches!(&*head.method, "GET" | "HEAD") {
-            return Err("405 Method Not Allowed");
+            return Err(StatusCode::METHOD_NOT_ALLOWED);
         }
         let (path, query) = head.target.split_once('?').unwrap_or((&head.target, ""));
-        Ok(Some(Self {
-            is_head: head.method == "HEAD",
+        Ok(Self {
             path: path.to_owned(),
             query: query.to_owned(),
             login: head.basic_login().unwrap_or_default(),
-        }))
+        })
     }
 }
 
@@ -141,18 +136,23 @@ mod tests {
 
     #[test]
     fn requests_are_read_as_far_as_we_need_them() {
-        let path =
-            |text: &str| Request::parse(text.as_bytes(), 1000).map(|it| it.map(|it| it.path));
+        let path = |text: &str| {
+            let head = RequestHead::parse(text.as_bytes(), 1000)?;
+            head.map(|head| Ok(Request::of(&head)?.path)).transpose()
+        };
         assert_eq!(path("GET /metrics HTTP/1.1\r\n"), Ok(None));
         assert_eq!(
             path("GET /metrics?a=b HTTP/1.1\r\nHost: x\r\n\r\n"),
             Ok(Some("/metrics".into()))
         );
-        assert_eq!(path("\x16\x03\x01\x02\r\n\r\n"), Err("400 Bad Request"));
-        assert_eq!(path("POST / HTTP/1.1\r\n\r\n"), Err("405 Method Not Allowed"));
+        assert_eq!(path("\x16\x03\x01\x02\r\n\r\n"), Err(StatusCode::BAD_REQUEST));
+        assert_eq!(path("POST / HTTP/1.1\r\n\r\n"), Err(StatusCode::METHOD_NOT_ALLOWED));
         let many = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(HEADERS_MAX + 1));
-        assert_eq!(path(&many), Err(TOO_LARGE));
-        assert_eq!(path(&format!("GET /{}", "a".repeat(995))), Err(TOO_LARGE));
+        assert_eq!(path(&many), Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
+        assert_eq!(
+            path(&format!("GET /{}", "a".repeat(995))),
+            Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)
+        );
     }
 
     fn head(lines: &str) -> RequestHead {
@@ -164,24 +164,29 @@ mod tests {
     fn a_body_ends_where_its_head_says() {
         let read = |lines: &str, bytes: &str| {
             let mut parser = head(lines).body(5)?;
-            parser.feed(bytes.as_bytes()).map_err(|_| "refused")?;
+            parser.feed(bytes.as_bytes()).map_err(|_| BAD_CHUNKS)?;
             assert!(parser.is_complete());
             let (body, rest) = parser.into_body();
-            Ok::<_, &str>(format!("{}|{}", body.escape_ascii(), rest.escape_ascii()))
+            Ok::<_, StatusCode>(format!("{}|{}", body.escape_ascii(), rest.escape_ascii()))
         };
+        const BAD_CHUNKS: StatusCode = StatusCode::UNPROCESSABLE_ENTITY;
         const CHUNKED: &str = "1.1\r\nTransfer-Encoding: Chunked";
         assert_eq!(read("1.1", "GET").unwrap(), "|GET");
         assert_eq!(read("1.1\r\nContent-Length: 2", "{}GET").unwrap(), "{}|GET");
         assert_eq!(read(CHUNKED, "1\r\n{\r\n1;a\r\n}\r\n0\r\nb: c\r\n\r\nGET").unwrap(), "{}|GET");
-        assert_eq!(read(CHUNKED, "3\r\nabc\r\n3\r\n"), Err("refused"));
-        assert_eq!(read("1.1\r\nContent-Length: 6", ""), Err("413 Content Too Large"));
+        assert_eq!(read(CHUNKED, "3\r\nabc\r\n3\r\n"), Err(BAD_CHUNKS));
+        assert_eq!(read("1.1\r\nContent-Length: 6", ""), Err(StatusCode::PAYLOAD_TOO_LARGE));
         for lines in [
             "Content-Length: +2",
             "Content-Length: 1\r\nContent-Length: 2",
             "Content-Length: 1\r\nTransfer-Encoding: chunked",
             "Transfer-Encoding: gzip",
         ] {
-            assert_eq!(read(&format!("1.1\r\n{lines}"), ""), Err(BAD_REQUEST), "{lines}");
+            assert_eq!(
+                read(&format!("1.1\r\n{lines}"), ""),
+                Err(StatusCode::BAD_REQUEST),
+                "{lines}"
+            );
         }
     }
 

@@ -1,11 +1,14 @@
-//! The HTTP server of the console and of the metrics of a mirror: one GET or HEAD for each connection.
+//! The HTTP ports of the command: the console, the metrics of a mirror, and the probes of a pod. A connection has one GET or HEAD.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
+use std::thread;
 use std::time::Duration;
 
-use flowstone_runtime::{Buffer, Connection, block_on};
+pub use flowstone_http::{Answer, StatusCode};
+use flowstone_links::http::Accepted;
+use flowstone_runtime::{Connection, block_on};
 use flowstone_tls::ServerTls;
 use flowstone_transport::{Stream, Turns};
 
@@ -13,12 +16,10 @@ use flowstone_transport::{Stream, Turns};
 const REQUEST_BYTES_MAX: usize = 32 << 10;
 /// The time for the handshake and the request, and again for the response.
 const PEER_TIME_MAX: Duration = Duration::from_secs(10);
-
-/// No script, no frame, and nothing from another host. The URL has the token, so it is never sent on.
-const HEADERS: &str = "\
-Content-Security-Policy: default-src 'none'; style-src 'self'; img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'\r\n\
-Referrer-Policy: no-referrer\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-store\r\nConnection: close\r\n";
-const UNAUTHORIZED: &str = "401 Unauthorized";
+/// The pause after a failed accept.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// No script, no frame, and nothing from another host.
+const CONTENT_POLICY: &str = "default-src 'none'; style-src 'self'; img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 /// A GET or HEAD request.
 #[derive(Default)]
@@ -29,98 +30,71 @@ pub struct Request {
     pub query: BTreeMap<String, String>,
     /// The user and password of basic authentication (RFC 7617).
     pub login: Option<(String, String)>,
-    is_head: bool,
 }
 
-/// The request, or the status that refuses it.
-type Parsed = Result<Request, &'static str>;
-
-/// A response.
-pub struct Response {
-    /// Such as `200 OK`.
-    pub status: &'static str,
-    /// The media type.
-    pub kind: &'static str,
-    /// The body.
-    pub body: String,
-}
-
-impl Response {
-    /// Plain text.
-    pub fn text(status: &'static str, text: &str) -> Self {
-        Self { status, kind: "text/plain", body: format!("{text}\n") }
-    }
-
-    /// Makes the browser ask for a user and a password.
-    pub fn unauthorized() -> Self {
-        Self::text(UNAUTHORIZED, "Log in with your Kafka user and password.")
-    }
-}
-
-/// Reads one request and sends its response. A peer that fails or is too slow gets none.
-pub fn exchange(
-    accepted: TcpStream,
-    tls: Option<&ServerTls>,
-    respond: impl FnOnce(&Request) -> Response,
-) {
-    let Ok((stream, request)) = block_on(receive(accepted, tls)) else { return };
-    let is_head = request.as_ref().is_ok_and(|request| request.is_head);
-    let Response { status, kind, body } =
-        request.map_or_else(|status| Response::text(status, status), |request| respond(&request));
-    let asks = if status == UNAUTHORIZED {
-        "WWW-Authenticate: Basic realm=\"Kafka\", charset=\"UTF-8\"\r\n"
-    } else {
-        ""
-    };
-    let length = body.len();
-    let body = if is_head { "" } else { &body };
-    let text = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}; charset=utf-8\r\nContent-Length: {length}\r\n{asks}{HEADERS}\r\n{body}"
-    );
-    let send = async {
-        // After an error, nobody is left to tell.
-        if stream.send(vec![text.into()]).await.is_ok() {
-            stream.close().await;
+impl From<flowstone_http::Request> for Request {
+    fn from(request: flowstone_http::Request) -> Self {
+        Self {
+            query: form_urlencoded::parse(request.query.as_bytes()).into_owned().collect(),
+            login: login(&request.login),
+            path: request.path,
         }
-    };
-    block_on(stream.within(PEER_TIME_MAX, send));
+    }
+}
+
+/// Serves a port without TLS, until the process ends. Each of the `threads` serves one connection at a time.
+pub fn serve(
+    listener: &TcpListener,
+    threads: usize,
+    respond: impl Fn(&Request) -> Answer + Clone + Send + 'static,
+) -> io::Result<()> {
+    for _ in 0..threads {
+        let listener = listener.try_clone()?;
+        let respond = respond.clone();
+        thread::Builder::new().spawn(move || {
+            for socket in listener.incoming() {
+                match socket {
+                    Ok(socket) => exchange(socket, None, &respond),
+                    Err(_) => thread::sleep(ACCEPT_RETRY),
+                }
+            }
+        })?;
+    }
+    Ok(())
+}
+
+/// Reads one request and sends its answer. A peer that fails or is too slow gets none.
+pub fn exchange(
+    socket: TcpStream,
+    tls: Option<&ServerTls>,
+    respond: impl FnOnce(&Request) -> Answer,
+) {
+    let Some((stream, accepted, request)) = block_on(receive(socket, tls)) else { return };
+    let answer = respond(&request)
+        .with("Content-Security-Policy", CONTENT_POLICY)
+        // The console's URL has its token, so the URL is never sent on.
+        .with("Referrer-Policy", "no-referrer")
+        .with("Cache-Control", "no-store");
+    block_on(stream.within(PEER_TIME_MAX, accepted.send_last(answer)));
 }
 
 /// Performs the TLS handshake, and reads the request.
-async fn receive(accepted: TcpStream, tls: Option<&ServerTls>) -> io::Result<(Stream, Parsed)> {
-    let socket = Connection::adopt(accepted)?;
+async fn receive(
+    socket: TcpStream,
+    tls: Option<&ServerTls>,
+) -> Option<(Stream, Accepted, Request)> {
+    let socket = Connection::adopt(socket).ok()?;
     let stream = match tls {
         Some(tls) => Stream::secured(socket, tls.accept()),
         None => Stream::plain(socket),
     };
-    let (request, _) = stream.within(PEER_TIME_MAX, read(&stream)).await;
-    Ok((stream, request?))
-}
-
-async fn read(stream: &Stream) -> io::Result<Parsed> {
-    stream.handshake(&Turns::default()).await.map_err(io::Error::other)?;
-    let mut buffer = Buffer::with_capacity(REQUEST_BYTES_MAX);
-    loop {
-        let received;
-        (received, buffer) = stream.recv_upto(buffer, REQUEST_BYTES_MAX).await;
-        if received? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        if let Some(parsed) = parse(&buffer) {
-            return Ok(parsed);
-        }
-    }
-}
-
-/// `None` while the request is incomplete.
-fn parse(bytes: &[u8]) -> Option<Parsed> {
-    let parsed = flowstone_http::Request::parse(bytes, REQUEST_BYTES_MAX).transpose()?;
-    Some(parsed.map(|head| Request {
-        query: form_urlencoded::parse(head.query.as_bytes()).into_owned().collect(),
-        login: login(&head.login),
-        path: head.path,
-        is_head: head.is_head,
-    }))
+    let mut accepted = Accepted::new(stream.clone(), Vec::new());
+    let read = async {
+        stream.handshake(&Turns::default()).await.ok()?;
+        accepted.get(REQUEST_BYTES_MAX).await
+    };
+    let (request, _) = stream.within(PEER_TIME_MAX, read).await;
+    Some((stream, accepted, request?.into()))
 }
 
 fn login(bytes: &[u8]) -> Option<(String, String)> {
@@ -132,27 +106,44 @@ fn login(bytes: &[u8]) -> Option<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::{Read, Write};
 
-    fn request(text: &str) -> Result<Request, &'static str> {
-        parse(text.as_bytes()).unwrap()
+    /// The response of a server that shows the request.
+    fn response(request: &str) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let show = |Request { path, query, login }: &Request| {
+            Answer::text(StatusCode::OK, &format!("{path} {query:?} {login:?}"))
+        };
+        serve(&listener, 1, show).unwrap();
+        let mut socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        socket.write_all(request.as_bytes()).unwrap();
+        let mut response = String::new();
+        socket.read_to_string(&mut response).unwrap();
+        response
     }
 
     #[test]
     fn a_request_has_its_query_and_login() {
         let text = "GET /t/group?name=a+%3Cb%3E&page=2 HTTP/1.1\r\nauthorization: Basic YW5uYTpwOnc=\r\n\r\n";
-        let Request { path, query, login, .. } = request(text).unwrap();
-        assert_eq!((&*path, &*query["name"], &*query["page"]), ("/t/group", "a <b>", "2"));
-        assert_eq!(login, Some(("anna".to_owned(), "p:w".to_owned())));
+        let response = response(text);
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        assert_eq!(body.trim(), r#"/t/group {"name": "a <b>", "page": "2"} Some(("anna", "p:w"))"#);
+        assert!(head.contains(CONTENT_POLICY), "{head}");
+    }
+
+    #[test]
+    fn the_answer_to_a_head_has_no_body() {
+        assert!(response("HEAD / HTTP/1.1\r\n\r\n").ends_with("\r\n\r\n"));
     }
 
     #[test]
     fn other_requests_are_refused() {
-        let long = format!("GET / HTTP/1.1\r\na: {}", "b".repeat(REQUEST_BYTES_MAX));
+        // The server reads all of it. Unread bytes would reset the connection.
+        let long = format!("{:b<REQUEST_BYTES_MAX$}", "GET / HTTP/1.1\r\na: ");
         for (text, status) in
             [("POST / HTTP/1.1\r\n\r\n", "405"), ("\x16\x03\x01\r\n\r\n", "400"), (&long, "431")]
         {
-            assert!(request(text).err().unwrap().starts_with(status), "{status}");
+            assert!(response(text).starts_with(&format!("HTTP/1.1 {status}")), "{status}");
         }
-        assert!(parse(b"GET / HTTP/1.1\r\n").is_none());
     }
 }

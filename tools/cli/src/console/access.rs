@@ -9,7 +9,7 @@ use flowstone_tls::ServerTls;
 
 use crate::client::{Security, server_tls};
 use crate::failure::Failure;
-use crate::http::{Request, Response};
+use crate::http::{Answer, Request, StatusCode};
 use crate::{Common, random};
 
 /// The two ways in.
@@ -69,18 +69,16 @@ impl Access {
     }
 
     /// The name of the page, or the response to a request without the token or without a password.
-    pub fn admit<'a>(&self, request: &'a Request) -> Result<&'a str, Response> {
+    pub fn admit<'a>(&self, request: &'a Request) -> Result<&'a str, Answer> {
         let path = request.path.strip_prefix('/').unwrap_or_default();
         match self {
             Self::Token(token) => {
                 let (given, page) = path.split_once('/').unwrap_or_default();
                 let is_right = flowstone_tls::equal(token.as_bytes(), given.as_bytes());
                 let text = "Open the whole URL that `flowstone console` has printed.";
-                is_right.then_some(page).ok_or_else(|| Response::text("403 Forbidden", text))
+                is_right.then_some(page).ok_or_else(|| Answer::text(StatusCode::FORBIDDEN, text))
             }
-            Self::Login(_) => {
-                request.login.as_ref().map(|_| path).ok_or_else(Response::unauthorized)
-            }
+            Self::Login(_) => request.login.as_ref().map(|_| path).ok_or_else(unauthorized),
         }
     }
 
@@ -107,4 +105,10 @@ fn users_security(common: &Common) -> Result<Security, Failure> {
     Security::read_for_users(
         common.command_config.as_deref().ok_or_else(|| Failure::Usage(why.to_owned()))?,
     )
+}
+
+/// Makes the browser ask for a user and a password.
+pub fn unauthorized() -> Answer {
+    Answer::text(StatusCode::UNAUTHORIZED, "Log in with your Kafka user and password.")
+        .with("WWW-Authenticate", "Basic realm=\"Kafka\", charset=\"UTF-8\"")
 }

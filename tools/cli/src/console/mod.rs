@@ -25,7 +25,7 @@ use crate::Common;
 use crate::client::Security;
 use crate::commands::mirror;
 use crate::decode::{RegistryOption, RegistrySettings};
-use crate::http::{self, Request, Response};
+use crate::http::{self, Answer, Request};
 use crate::output::done;
 use access::Access;
 use history::History;
@@ -125,7 +125,7 @@ impl Site<'_> {
         }
     }
 
-    fn respond(&self, request: &Request, kept: &mut Option<Security>) -> Response {
+    fn respond(&self, request: &Request, kept: &mut Option<Security>) -> Answer {
         let page = match self.access.admit(request) {
             Ok(page) => page,
             Err(refusal) => return refusal,
@@ -139,7 +139,7 @@ impl Site<'_> {
                 if failure.is(ErrorCode::SaslAuthenticationFailed)
                     && !self.access.has_own_login() =>
             {
-                Response::unauthorized()
+                access::unauthorized()
             }
             connected => pages::respond(page, request, connected, self),
         }

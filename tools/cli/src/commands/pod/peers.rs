@@ -12,18 +12,19 @@ use flowstone_container::pod::{
     Answer, BROKER_PORT, Layout, Membership, Node, PROBE_PORT, Quorum, Volume,
 };
 use flowstone_health::quorum::Replica;
-use flowstone_http::{Parser, Request, Response};
+use flowstone_http::{Parser, Response};
 use flowstone_wire::messages::DescribeClusterRequest;
 
 use crate::client::{CONTROLLERS, Cluster, Security, address, connect};
 use crate::commands::quorum;
 use crate::failure::{Failure, check};
+use crate::http::{self, StatusCode};
 
 /// The path at which a waiting pod shows its host name and the state of its volume. A node answers it with 404.
 const VOLUME_PATH: &str = "/volume";
 /// The time for a connection, and for each read from it.
 pub const PATIENCE: Duration = Duration::from_secs(3);
-/// The largest request or response.
+/// The largest response.
 const MESSAGE_BYTES_MAX: usize = 8 * 1024;
 /// The connections that a pod serves at a time, and the pods that it asks at a time.
 const CONNECTIONS_MAX: usize = 16;
@@ -46,16 +47,8 @@ impl Probes {
         let listener = TcpListener::bind(format!("{}:{PROBE_PORT}", any_address()));
         let listener = listener.with_context(|| format!("cannot listen on port {PROBE_PORT}"))?;
         let probes = Self::default();
-        for _ in 0..CONNECTIONS_MAX {
-            let listener = listener.try_clone()?;
-            let probes = probes.clone();
-            thread::spawn(move || {
-                for stream in listener.incoming().flatten() {
-                    // An error means that the peer is gone.
-                    let _ = probes.respond(stream);
-                }
-            });
-        }
+        let shown = probes.clone();
+        http::serve(&listener, CONNECTIONS_MAX, move |request| shown.respond(&request.path))?;
         Ok(probes)
     }
 
@@ -73,22 +66,14 @@ impl Probes {
         }
     }
 
-    fn respond(&self, mut stream: TcpStream) -> io::Result<()> {
-        stream.set_read_timeout(Some(PATIENCE))?;
-        let mut head = Vec::new();
-        let request = read_until(&mut stream, |bytes| {
-            head.extend_from_slice(bytes);
-            Request::parse(&head, MESSAGE_BYTES_MAX).map_err(io::Error::other)
-        })?;
-        let volume = self.0.lock().expect("no thread panics").volume.clone();
-        let (status, body) = match (&*request.path, volume) {
-            ("/healthz", _) => ("200 OK", "ok".to_owned()),
-            (VOLUME_PATH, Some(volume)) => ("200 OK", volume),
-            _ => ("503 Service Unavailable", "the node is not started".to_owned()),
+    fn respond(&self, path: &str) -> http::Answer {
+        let shown = self.0.lock().expect("no thread panics");
+        let (status, line) = match (path, shown.volume.as_deref()) {
+            ("/healthz", _) => (StatusCode::OK, "ok"),
+            (VOLUME_PATH, Some(volume)) => (StatusCode::OK, volume),
+            _ => (StatusCode::SERVICE_UNAVAILABLE, "the node is not started"),
         };
-        let length = body.len() + 1;
-        let head = format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close");
-        stream.write_all(format!("{head}\r\n\r\n{body}\n").as_bytes())
+        http::Answer::text(status, line)
     }
 }
 
@@ -159,14 +144,6 @@ pub fn get(host: &str, path: &str) -> io::Result<Response> {
     let mut stream = connect(&address(host, PROBE_PORT), PATIENCE)?;
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes())?;
     let mut parser = Parser::new(MESSAGE_BYTES_MAX);
-    read_until(&mut stream, |bytes| parser.take(bytes).map_err(io::Error::other))
-}
-
-/// Gives the bytes that arrive to `parse`, until it has a whole message.
-fn read_until<T>(
-    stream: &mut TcpStream,
-    mut parse: impl FnMut(&[u8]) -> io::Result<Option<T>>,
-) -> io::Result<T> {
     let began = Instant::now();
     let mut buffer = [0; 1024];
     while began.elapsed() < PATIENCE {
@@ -174,8 +151,8 @@ fn read_until<T>(
         if length == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if let Some(message) = parse(&buffer[..length])? {
-            return Ok(message);
+        if let Some(response) = parser.take(&buffer[..length]).map_err(io::Error::other)? {
+            return Ok(response);
         }
     }
     Err(io::ErrorKind::TimedOut.into())

@@ -26,7 +26,7 @@ use super::Site;
 use crate::client::Cluster;
 use crate::commands::produce::now_ms;
 use crate::failure::Failure;
-use crate::http::{Request, Response};
+use crate::http::{Answer, Request, StatusCode};
 use crate::output::{inert, time_text};
 use view::View;
 
@@ -35,11 +35,11 @@ const REFRESH_SECONDS: u32 = 15;
 /// A page asks for no further schema once it has waited for the registry for this long.
 const REGISTRY_TIME_MAX: Duration = Duration::from_secs(5);
 /// The status of a page that lacks an answer of the cluster.
-const INCOMPLETE: &str = "502 Bad Gateway";
+const INCOMPLETE: StatusCode = StatusCode::BAD_GATEWAY;
 
 /// The style sheet.
-pub fn style() -> Response {
-    Response { status: "200 OK", kind: "text/css", body: include_str!("style.css").to_owned() }
+pub fn style() -> Answer {
+    Answer::new(StatusCode::OK, "text/css; charset=utf-8", include_str!("style.css"))
 }
 
 /// The page with this name. A failure is a page too.
@@ -48,7 +48,7 @@ pub(super) fn respond(
     request: &Request,
     connected: Result<(Cluster, Vec<i32>), Failure>,
     site: &Site<'_>,
-) -> Response {
+) -> Answer {
     type Page = fn(&mut View<'_>) -> Result<Html, Failure>;
     // The title of a page ends with the subject in its query.
     let (section, title, page): (&str, &str, Page) = match name {
@@ -67,7 +67,7 @@ pub(super) fn respond(
         "groups" => ("Groups", "Groups", groups::list),
         "group" => ("Groups", "Group", groups::one),
         "mirrors" => ("Mirrors", "Mirrors", mirrors::page),
-        _ => return Response::text("404 Not Found", "There is no such page."),
+        _ => return Answer::text(StatusCode::NOT_FOUND, "There is no such page."),
     };
     let subject = ["name", "topic", "id"].into_iter().find_map(|key| request.query.get(key));
     let id = connected.as_ref().ok().and_then(|(cluster, _)| cluster.id.clone());
@@ -106,17 +106,17 @@ pub(super) fn respond(
             }
         }
     };
-    Response { status, kind: "text/html", body: inert(&page.into_string()) }
+    Answer::new(status, "text/html; charset=utf-8", inert(&page.into_string()))
 }
 
 /// The status and the text for a failure. Once the brokers are known, the advice to give another address would mislead.
-fn failed(failure: &Failure, are_brokers_known: bool) -> (&'static str, Html) {
+fn failed(failure: &Failure, are_brokers_known: bool) -> (StatusCode, Html) {
     let is_refusal = matches!(
         failure,
         Failure::Refused { .. } | Failure::RegistryRefused { .. } | Failure::Usage(_)
     );
     let is_unavailable = failure.may_pass() && !failure.is(ErrorCode::UnknownTopicOrPartition);
-    let status = if is_refusal && !is_unavailable { "400 Bad Request" } else { INCOMPLETE };
+    let status = if is_refusal && !is_unavailable { StatusCode::BAD_REQUEST } else { INCOMPLETE };
     let text = match failure {
         Failure::Unreachable { address, cause } if are_brokers_known => format!(
             "{address} cannot be reached: {cause}\nStart the brokers that are down, or check the network. Then load the page again."

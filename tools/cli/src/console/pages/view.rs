@@ -15,7 +15,7 @@ use crate::console::copies::Copies;
 use crate::console::history::{History, OWN_LOGIN};
 use crate::decode::{Decoder, RegistrySettings};
 use crate::failure::Failure;
-use crate::http::Request;
+use crate::http::{Request, StatusCode};
 
 /// What a page is made from.
 pub struct View<'a> {
@@ -35,7 +35,7 @@ pub struct View<'a> {
     /// Which page of a long list is wanted, from 1 on.
     pub page: usize,
     /// The status of the response.
-    pub status: &'static str,
+    pub status: StatusCode,
 }
 
 impl<'a> View<'a> {
@@ -58,7 +58,7 @@ impl<'a> View<'a> {
             user: login.map_or(OWN_LOGIN, |(user, _)| user),
             request,
             page: 1,
-            status: "200 OK",
+            status: StatusCode::OK,
         };
         view.page = view.number("page", "Page")?.unwrap_or(1);
         Ok(view)

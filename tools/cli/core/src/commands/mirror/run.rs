@@ -12,7 +12,7 @@ use flowstone_mirror::{join_all, metrics, race};
 use flowstone_runtime::block_on;
 
 use super::{File, Flow, Loaded, log};
-use crate::http::{Request, Response, exchange};
+use crate::http::{self, Answer, Request, StatusCode};
 
 /// How often signals are looked at, and how many of these times pass between two updates of the metrics.
 const TICK: Duration = Duration::from_millis(200);
@@ -117,25 +117,14 @@ impl Run {
 fn serve(address: &str, page: &Arc<Mutex<String>>) -> io::Result<()> {
     let listener = TcpListener::bind(address)?;
     log(&format!("metrics are at http://{}/metrics", listener.local_addr()?));
-    for _ in 0..SCRAPES_AT_ONCE {
-        let listener = listener.try_clone()?;
-        let page = Arc::clone(page);
-        std::thread::Builder::new().spawn(move || {
-            for stream in listener.incoming() {
-                match stream {
-                    Ok(stream) => exchange(stream, None, |request| answer(request, &page)),
-                    Err(_) => std::thread::sleep(TICK),
-                }
-            }
-        })?;
-    }
-    Ok(())
+    let page = Arc::clone(page);
+    http::serve(&listener, SCRAPES_AT_ONCE, move |request| answer(request, &page))
 }
 
-fn answer(request: &Request, page: &Mutex<String>) -> Response {
+fn answer(request: &Request, page: &Mutex<String>) -> Answer {
     if !request.path.starts_with("/metrics") {
-        return Response::text("404 Not Found", "The metrics are at /metrics.");
+        return Answer::text(StatusCode::NOT_FOUND, "The metrics are at /metrics.");
     }
     let body = page.lock().expect("no thread panics").clone();
-    Response { status: "200 OK", kind: "text/plain; version=0.0.4", body }
+    Answer::new(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
 }
