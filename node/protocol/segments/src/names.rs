@@ -30,9 +30,9 @@ pub const FENCE: &str = "flowstone-brokers/fence";
 /// The prefix of the descriptions of topics.
 pub const TOPICS: &str = "flowstone-topics/";
 
-/// The two objects that a broker of Flowstone 0.3.0 may have. The first one has its last token.
-pub fn released_claims(id: NodeId) -> [String; 2] {
-    [format!("{BROKERS}{id}"), format!("{BROKERS}{id}-outdated")]
+/// The broker whose claim has this key. Only Flowstone 0.3.0 has written claims.
+pub fn broker_of_claim(key: &str) -> Option<NodeId> {
+    key.strip_prefix(BROKERS)?.parse().ok().map(NodeId)
 }
 
 /// The description of a topic.

@@ -1,7 +1,7 @@
 //! Reads and writes the fence. `flowstone_tiering::Fence` decides. These are the only regular calls of an idle broker.
 
-use super::POLL_INTERVAL;
 use super::file::{KnownTopics, StoreUse};
+use super::{POLL_INTERVAL, released_claims};
 use crate::error::RemoteError;
 use crate::tier::Tier;
 use flowstone_metadata::Image;
@@ -31,8 +31,6 @@ struct FenceTask {
     /// The last token that this process has made.
     made: Uuid,
     has_news: bool,
-    /// Whether the objects that Flowstone 0.3.0 has kept for this broker are gone.
-    has_deleted_claims: bool,
 }
 
 pub(super) async fn run(
@@ -51,7 +49,6 @@ pub(super) async fn run(
         tokens: Tokens(tokens),
         made: Uuid(u128::from(random_u64()) << 64),
         has_news: true,
-        has_deleted_claims: false,
     };
     let mut problem_since = None;
     while is_registered() && !tier.is_stopping() {
@@ -98,7 +95,7 @@ impl FenceTask {
             tokens: &self.tokens,
             has_news: self.has_news,
         };
-        let found =
+        let (claims, found) =
             tier.watch(read(&tier, &me)).await.inspect_err(|_| self.fence.interrupt(now()))?;
         let Some(write) = self.fence.observe(found.as_ref(), &me, now()) else { return Ok(false) };
         let mut fence = found.unwrap_or_default();
@@ -121,11 +118,7 @@ impl FenceTask {
         };
         tier.put(names::FENCE, fence.encode().into()).await?;
         self.has_news = false;
-        if !self.has_deleted_claims {
-            // Their old token would count instead of the new one.
-            let claims = names::released_claims(node.id);
-            self.has_deleted_claims = tier.store.delete(&claims).await.is_ok();
-        }
+        released_claims::delete(&tier, &claims).await;
         Ok(true)
     }
 
@@ -180,19 +173,15 @@ impl FenceTask {
     }
 }
 
-/// Unless the fence names this process, the objects of Flowstone 0.3.0 count too. A damaged object counts as missing.
-async fn read(tier: &Tier, me: &FenceReader<'_>) -> Result<Option<FenceObject>, RemoteError> {
+/// The keys of the claims that stand for the fence, and the fence. A damaged fence counts as missing.
+async fn read(
+    tier: &Tier,
+    me: &FenceReader<'_>,
+) -> Result<(Vec<String>, Option<FenceObject>), RemoteError> {
     let found = tier.get_if_present(names::FENCE).await?.and_then(|it| FenceObject::decode(&it));
     let own = found.as_ref().and_then(|it| it.brokers.get(&me.id));
-    if own.is_some_and(|it| it.0 == me.incarnation) {
-        return Ok(found);
+    if own.is_none_or(|it| it.0 != me.incarnation) {
+        tier.check_cluster().await?;
     }
-    tier.check_cluster().await?;
-    let listed = tier.call(tier.store.list_all(names::BROKERS)).await?;
-    let mut claims = vec![];
-    for key in listed.into_iter().map(|it| it.key).filter(|key| key != names::FENCE) {
-        let bytes = tier.get_if_present(&key).await?;
-        claims.extend(bytes.map(|it| (key, it)));
-    }
-    Ok(FenceObject::with_claims(found, &claims, me))
+    if found.is_some() { Ok((Vec::new(), found)) } else { released_claims::read(tier).await }
 }

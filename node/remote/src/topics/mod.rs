@@ -8,6 +8,7 @@
 
 mod fence;
 mod file;
+mod released_claims;
 mod sweep;
 
 use crate::tier::Tier;

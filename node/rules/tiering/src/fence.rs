@@ -12,7 +12,6 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
-use flowstone_segments::names;
 use flowstone_types::{Instant, NodeId, Offset, Uuid};
 
 /// The store may apply a write long after its process has ended, or may be restored from a copy.
@@ -70,40 +69,6 @@ impl FenceObject {
             offset: Offset(words.next()?.parse().ok()?),
             brokers: brokers.collect::<Option<_>>()?,
         })
-    }
-
-    /// Adds the `claims` that brokers of Flowstone 0.3.0 write instead of the fence, each with its key. A broker deletes its claim
-    /// once it has written the fence, so a claim is newer than that broker's line.
-    pub fn with_claims(
-        mut fence: Option<Self>,
-        claims: &[(String, impl AsRef<[u8]>)],
-        me: &FenceReader<'_>,
-    ) -> Option<Self> {
-        let [own_key, _] = names::released_claims(me.id);
-        let members = Uuid(me.cluster.iter().map(|it| it.0).fold(0, u128::wrapping_add));
-        let mut is_held_by_cluster = false;
-        for (key, bytes) in claims {
-            let bytes = bytes.as_ref();
-            let Some(claim) = Self::decode(bytes).filter(|it| !it.token.is_zero()) else {
-                continue;
-            };
-            let fence = fence.get_or_insert_default();
-            // Each write of a claim counts as a write of the fence.
-            fence.token.0 ^= claim.token.0;
-            fence.interval = fence.interval.max(claim.interval);
-            if *key == own_key {
-                fence.brokers.insert(me.id, (claim.writer, claim.token));
-                fence.offset = fence.offset.max(claim.offset);
-            }
-            // In the place of `outdated`, a claim has the sum of the processes that its writer has seen registered.
-            is_held_by_cluster |= claim.outdated == members
-                && bytes.split(u8::is_ascii_whitespace).any(|word| word == b"held");
-        }
-        let mut fence = fence?;
-        if is_held_by_cluster && fence.offset <= me.registered_at {
-            fence.brokers.entry(me.id).or_default().0 = me.incarnation;
-        }
-        Some(fence)
     }
 
     /// If the writer still runs, it writes the fence again within this time.
@@ -287,20 +252,14 @@ mod tests {
         FenceObject { token: Uuid(token), ..earlier(OWN) }
     }
 
-    /// The object of a broker of Flowstone 0.3.0, whose metadata has processes with this sum.
-    fn claim(broker: i32, token: Uuid, stage: &str, members: u128) -> (String, String) {
-        let [key, _] = names::released_claims(NodeId(broker));
-        (key, format!("{token} {} 750 {stage} {} 50\n", Uuid(2), Uuid(members)))
-    }
-
-    fn reads(found: impl IntoIterator<Item = Option<FenceObject>>) -> String {
-        reads_with(found.into_iter().map(|it| (it, Vec::new())))
+    /// The fence that stands for one claim of Flowstone 0.3.0.
+    fn claim(broker: i32, token: Uuid) -> Option<FenceObject> {
+        let line = format!("{token} {} 750 held {} 50\n", Uuid(2), Uuid(3));
+        crate::fence_of_claims(&[(format!("flowstone-brokers/{broker}"), line)])
     }
 
     /// One read each second. Each gives `-`, `h` or `x` for the access, and `w` or `o` for a write.
-    fn reads_with(
-        found: impl IntoIterator<Item = (Option<FenceObject>, Vec<(String, String)>)>,
-    ) -> String {
+    fn reads(found: impl IntoIterator<Item = Option<FenceObject>>) -> String {
         let mut fence = Fence::default();
         let tokens = Tokens(vec![OWN]);
         let me = FenceReader {
@@ -311,7 +270,6 @@ mod tests {
             tokens: &tokens,
             has_news: false,
         };
-        let found = found.into_iter().map(|it| FenceObject::with_claims(it.0, &it.1, &me));
         let read = |(found, second): (Option<FenceObject>, u64)| {
             let now = Instant(0).after(Duration::from_secs(second));
             let write = match fence.observe(found.as_ref(), &me, now) {
@@ -321,7 +279,7 @@ mod tests {
             };
             format!("{}{write}", ["-", "h", "x"][fence.access as usize])
         };
-        found.zip(0..).map(read).collect::<Vec<_>>().join(" ")
+        found.into_iter().zip(0..).map(read).collect::<Vec<_>>().join(" ")
     }
 
     fn unchanged(found: &FenceObject, count: usize) -> Vec<Option<FenceObject>> {
@@ -400,29 +358,14 @@ mod tests {
     }
 
     #[test]
-    fn after_a_rollback_the_claim_of_0_3_0_decides_whether_a_disk_is_outdated() {
-        let both = |of_fence, of_claim| {
-            reads_with(vec![(Some(earlier(of_fence)), vec![claim(1, of_claim, "held", 3)]); 5])
-        };
-        assert_eq!(both(Uuid(9 << 64), OWN), "- - - - hw", "the disk was replaced since the fence");
-        assert_eq!(both(OWN, LATER), "x x xo xo xo");
-        assert_eq!(reads_with(vec![(None, vec![claim(1, OWN, "held", 3)]); 3]), "- - hw");
+    fn a_claim_of_0_3_0_decides_whether_a_disk_is_outdated() {
+        assert_eq!(reads(vec![claim(1, OWN); 3]), "- - hw");
+        assert_eq!(reads(vec![claim(1, LATER); 5]), "x x xo xo xo");
     }
 
     #[test]
-    fn a_running_broker_of_0_3_0_lets_in_only_its_own_cluster() {
-        let beside = |fence: FenceObject, stage, members, count: u128| {
-            let claims = |write| vec![claim(2, Uuid(write), stage, members)];
-            reads_with((1..=count).map(|write| (Some(fence.clone()), claims(write))))
-        };
-        let own = ME.0 + PEER.0;
-        assert_eq!(beside(earlier(LATER), "held", own, 1), "h", "one restored disk");
-        assert_eq!(beside(earlier(LATER), "waiting", own, 1), "x");
-        assert_eq!(
-            beside(FenceObject { offset: Offset(101), ..earlier(OWN) }, "held", own, 1),
-            "x"
-        );
-        assert_eq!(beside(earlier(OWN), "held", 3, 7), "- - - - - - x", "a clone");
+    fn a_running_broker_of_0_3_0_keeps_a_clone_out() {
+        assert_eq!(reads((1..=7).map(|write| claim(2, Uuid(write)))), "- - - - - - x");
     }
 
     #[test]

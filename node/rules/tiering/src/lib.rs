@@ -27,6 +27,7 @@ mod catalogue;
 mod fence;
 mod local;
 mod reconcile;
+mod released_claims;
 mod retention;
 mod segment;
 #[cfg(test)]
@@ -40,6 +41,7 @@ pub use local::{LocalSegments, Undated};
 pub use reconcile::{
     Ahead, Condition, LeaderView, Reconciliation, StoredUpload, contradict, reconcile,
 };
+pub use released_claims::fence_of_claims;
 pub use retention::retained_start;
 pub use segment::{History, RemoteSegment, Summary};
 pub use walk::{Found, Walk};

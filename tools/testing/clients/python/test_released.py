@@ -146,7 +146,8 @@ def test_the_tiered_topics_of_a_release_open_whole(run_folder: Path, name: str, 
     report = flowstone(f"tiered verify -c {host.properties}")
     assert [it["check"] for it in report["findings"]] == ["owner"]
     assert [it["key_pair"] for it in report["keys"] if it["segments"]] == [None, "a"]
-    until((site.folder / "store/flowstone-brokers/fence").exists, what="the broker's hold of the store")
+    holders = site.folder / "store/flowstone-brokers"
+    until(lambda: [it.name for it in holders.glob("*")] == ["fence"], what="a fence in place of the claims of 0.3.0")
     # The segments of 0.2.0 have no checksum of their indexes, so only the batches show a changed producer id.
     manifests = sorted(site.folder.glob("store/clear-*/0/*.rsm-manifest"))
     (indexes,) = [it.with_suffix(".indexes") for it in manifests if json.loads(it.read_text())["segmentIndexes"]["transaction"]]
