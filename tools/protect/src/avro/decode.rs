@@ -1,9 +1,9 @@
 //! An Avro value as JSON. A union is written as its value. The branch is named only if `--encode` would choose another.
 
-use flowstone_formats::avro::{Schema, Type, TypeId};
+use flowstone_formats::avro::{Items, Schema, TypeId, Value};
 
-use super::input::Input;
 use super::logical::{text_of_bytes, text_of_integer};
+use super::{Input, text};
 use crate::Cause;
 use crate::json_text::JsonText;
 
@@ -16,10 +16,10 @@ pub(crate) fn decode<'a>(
         out.base64(value);
         return Ok(());
     }
-    let mut decoder = Decoder { input: Input { rest: value }, schema, out };
+    let mut decoder = Decoder { input: Input::new(schema, value), schema, out };
     decoder.value(schema.root(), 0)?;
     // Confluent's deserializers ignore such bytes. Kafka Streams puts the start of a window there.
-    let rest = decoder.input.rest.len();
+    let rest = decoder.input.rest().len();
     if rest > 0 {
         out.warn(|| format!("{rest} bytes after the Avro value are not shown"));
     }
@@ -27,7 +27,7 @@ pub(crate) fn decode<'a>(
 }
 
 struct Decoder<'a, 'b> {
-    input: Input<'b>,
+    input: Input<'a, 'b>,
     schema: &'a Schema,
     out: &'b mut JsonText<'a>,
 }
@@ -37,32 +37,25 @@ impl Decoder<'_, '_> {
     fn value(&mut self, id: TypeId, depth: usize) -> Result<(), Cause> {
         self.out.check(depth)?;
         let schema = self.schema;
-        match &schema[id].kind {
-            Type::Null => self.out.raw("null"),
-            Type::Boolean => self.out.raw(self.input.take(1)? != [0]),
-            Type::Int | Type::Long => {
-                let number = self.input.long()?;
-                match schema[id].logical.and_then(|it| text_of_integer(it, number)) {
+        let logical = schema[id].logical;
+        match self.input.value(id)? {
+            Value::Null => self.out.raw("null"),
+            Value::Boolean(value) => self.out.raw(value),
+            Value::Integer(number) => match logical.and_then(|it| text_of_integer(it, number)) {
+                Some(text) => self.out.string(&text),
+                None => self.out.raw(number),
+            },
+            Value::Float(number) => self.out.float(number),
+            Value::Double(number) => self.out.float(number),
+            Value::String(bytes) => self.out.string(text(bytes)?),
+            Value::Bytes(bytes) | Value::Fixed(bytes) => {
+                match logical.and_then(|it| text_of_bytes(it, bytes)) {
                     Some(text) => self.out.string(&text),
-                    None => self.out.raw(number),
+                    None => self.out.base64(bytes),
                 }
             }
-            Type::Float => self.out.float(f32::from_le_bytes(self.input.array()?)),
-            Type::Double => self.out.float(f64::from_le_bytes(self.input.array()?)),
-            Type::String => self.out.string(self.input.string()?),
-            Type::Bytes => {
-                let bytes = self.input.bytes()?;
-                self.bytes(id, bytes);
-            }
-            Type::Fixed(size) => {
-                let bytes = self.input.take(*size)?;
-                self.bytes(id, bytes);
-            }
-            Type::Enum { symbols, .. } => {
-                self.out.string(&symbols[self.input.index(symbols.len())?]);
-            }
-            Type::Union(branches) => {
-                let index = self.input.index(branches.len())?;
+            Value::Symbol(symbol) => self.out.string(symbol),
+            Value::Branch { index, branches } => {
                 let branch = branches[index];
                 if let Some(name) = schema[branch].record_name()
                     && branches
@@ -77,29 +70,27 @@ impl Decoder<'_, '_> {
                     self.out.name_branch(start, schema[branch].full_name());
                 }
             }
-            Type::Array(of) => {
+            Value::Array(of) => {
                 self.out.raw('[');
-                while let Some(count) = self.input.block()? {
-                    for _ in 0..count {
-                        self.out.comma();
-                        self.value(*of, depth + 1)?;
-                    }
+                let mut items = Items::default();
+                while self.input.next_item(&mut items)? {
+                    self.out.comma();
+                    self.value(of, depth + 1)?;
                 }
                 self.out.raw(']');
             }
-            Type::Map(of) => {
+            Value::Map(of) => {
                 self.out.raw('{');
-                while let Some(count) = self.input.block()? {
-                    for _ in 0..count {
-                        self.out.name(self.input.string()?);
-                        self.value(*of, depth + 1)?;
-                    }
+                let mut items = Items::default();
+                while self.input.next_item(&mut items)? {
+                    self.out.name(text(self.input.string()?)?);
+                    self.value(of, depth + 1)?;
                 }
                 self.out.raw('}');
             }
-            Type::Record(fields) => {
+            Value::Record(fields) => {
                 self.out.raw('{');
-                for field in fields.iter() {
+                for field in fields {
                     let outer = self.out.enter(&field.name);
                     self.value(field.of, depth + 1)?;
                     self.out.field = outer;
@@ -108,12 +99,5 @@ impl Decoder<'_, '_> {
             }
         }
         Ok(())
-    }
-
-    fn bytes(&mut self, id: TypeId, bytes: &[u8]) {
-        match self.schema[id].logical.and_then(|it| text_of_bytes(it, bytes)) {
-            Some(text) => self.out.string(&text),
-            None => self.out.base64(bytes),
-        }
     }
 }

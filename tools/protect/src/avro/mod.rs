@@ -3,25 +3,32 @@
 //! Every byte is read by the schema, also in a field that is kept whole. The size that a block declares is not trusted.
 
 mod decode;
-mod input;
 mod logical;
 mod schema;
 
 pub(crate) use decode::decode;
-use input::Input;
 pub(crate) use schema::Schema;
 use schema::logical_mask;
 
 use crate::fields::Fields;
 use crate::paths::{Action, Node};
 use crate::{Cause, DEPTH_MAX, OUTPUT_BYTES_MAX};
-use flowstone_formats::avro::{self, Type, TypeId, put_bytes};
+use flowstone_formats::avro::{Items, Malformed, TypeId, Value, put_bytes};
 use flowstone_formats::varint::put_signed;
 
 const MALFORMED: Cause = Cause::Malformed("Avro");
 /// A null takes no bytes, so a few bytes can declare an endless array. These two limit the fields of a value.
 const STEPS_PER_BYTE: usize = 64;
 const STEPS_ALWAYS: usize = 10_000;
+
+/// Records pass that the broker's validation would refuse, if their consumers can read them.
+type Input<'s, 'b> = flowstone_formats::avro::Reader<'s, 'b, false>;
+
+impl From<Malformed> for Cause {
+    fn from(_: Malformed) -> Self {
+        MALFORMED
+    }
+}
 
 /// Appends what passes of `value` to `out`.
 pub(crate) fn rewrite(
@@ -32,8 +39,8 @@ pub(crate) fn rewrite(
     out: &mut Vec<u8>,
 ) -> Result<(), Cause> {
     let steps = STEPS_ALWAYS + STEPS_PER_BYTE * value.len();
-    let mut reader = Reader { input: Input { rest: value }, schema, steps, fields, out };
-    match (reader.value(schema.0.root(), root, 0)?, reader.input.rest) {
+    let mut reader = Reader { input: Input::new(&schema.0, value), schema, steps, fields, out };
+    match (reader.value(schema.0.root(), root, 0)?, reader.input.rest()) {
         (true, []) => Ok(()),
         (false, []) => Err(Cause::Malformed("Avro with fields")),
         _ => Err(MALFORMED),
@@ -41,7 +48,7 @@ pub(crate) fn rewrite(
 }
 
 struct Reader<'a, 'b> {
-    input: Input<'a>,
+    input: Input<'a, 'a>,
     schema: &'a Schema,
     steps: usize,
     fields: &'a mut Fields<'b>,
@@ -62,34 +69,36 @@ impl Reader<'_, '_> {
         let whole = node.on_object();
         let schema = self.schema;
         let is_omitted = whole == Some(Action::Omit);
-        let is_written = match &schema.0[id].kind {
-            Type::Null => true,
-            Type::Union(branches) => {
-                let index = self.input.index(branches.len())?;
+        let before = self.input.rest();
+        let value = self.input.value(id)?;
+        let read = &before[..before.len() - self.input.rest().len()];
+        let is_written = match value {
+            Value::Null => true,
+            Value::Branch { index, branches } => {
                 put_signed(self.out, index as i64);
                 self.value(branches[index], node, depth + 1)?
             }
-            Type::Array(of) => {
-                self.blocks(|reader| reader.value(*of, node, depth + 1))?;
+            Value::Array(of) => {
+                self.blocks(|reader| reader.value(of, node, depth + 1))?;
                 true
             }
-            Type::Record(_) | Type::Map(_)
+            Value::Record(_) | Value::Map(_)
                 if matches!(whole, Some(Action::Token | Action::Encrypt)) =>
             {
                 return Err(node.not_text());
             }
-            Type::Map(of) => {
+            Value::Map(of) => {
                 // The names in a map are data, so a mask leaves no entry.
                 let is_masked = matches!(whole, Some(Action::Mask | Action::MaskButLastFour));
                 self.blocks(|reader| {
-                    let name = reader.input.string()?;
+                    let name = text(reader.input.string()?)?;
                     put_bytes(reader.out, name.as_bytes());
-                    Ok(reader.member(name, *of, node, depth)? && !is_masked)
+                    Ok(reader.member(name, of, node, depth)? && !is_masked)
                 })?;
                 true
             }
-            Type::Record(fields) => {
-                for field in fields.iter() {
+            Value::Record(fields) => {
+                for field in fields {
                     let is_written = self.member(&field.name, field.of, node, depth)?;
                     if !is_written && !is_omitted && !schema.put_omitted(field, self.out) {
                         return Err(Cause::Required(field.name.clone()));
@@ -97,7 +106,7 @@ impl Reader<'_, '_> {
                 }
                 true
             }
-            _ => self.scalar(&schema.0[id], node)?,
+            scalar => self.scalar(scalar, read, logical_mask(&schema.0[id]), node)?,
         };
         if is_omitted || !is_written {
             self.out.truncate(start);
@@ -117,14 +126,13 @@ impl Reader<'_, '_> {
     fn blocks(&mut self, item: impl Fn(&mut Self) -> Result<bool, Cause>) -> Result<(), Cause> {
         let first = self.out.len();
         let mut written = 0;
-        while let Some(count) = self.input.block()? {
-            for _ in 0..count {
-                let start = self.out.len();
-                if item(self)? {
-                    written += 1;
-                } else {
-                    self.out.truncate(start);
-                }
+        let mut items = Items::default();
+        while self.input.next_item(&mut items)? {
+            let start = self.out.len();
+            if item(self)? {
+                written += 1;
+            } else {
+                self.out.truncate(start);
             }
         }
         if written > 0 {
@@ -136,42 +144,36 @@ impl Reader<'_, '_> {
         Ok(())
     }
 
-    fn scalar(&mut self, of: &avro::Node, node: &Node) -> Result<bool, Cause> {
+    /// `read` has the bytes of the `value`. `mask` is that of its logical type.
+    fn scalar(
+        &mut self,
+        value: Value<'_, '_>,
+        read: &[u8],
+        mask: Option<&[u8]>,
+        node: &Node,
+    ) -> Result<bool, Cause> {
         let action = node.on_scalar()?;
-        let before = self.input.rest;
-        // All scalars but logical types are masked by so many zeros.
-        let mask = logical_mask(of);
-        let zeros = match &of.kind {
-            Type::String | Type::Bytes if mask.is_some() => self.input.bytes().map(|_| 0)?,
-            Type::String | Type::Bytes => {
-                let text = self.input.bytes()?;
-                let Some(changed) = self.fields.change(action, text)? else { return Ok(false) };
-                put_bytes(self.out, &changed);
-                return Ok(true);
-            }
-            Type::Int | Type::Long => self.input.long().map(|_| 1)?,
-            Type::Enum { symbols, .. } => self.input.index(symbols.len()).map(|_| 1)?,
-            Type::Boolean => self.input.take(1)?.len(),
-            Type::Float => self.input.take(4)?.len(),
-            Type::Double => self.input.take(8)?.len(),
-            Type::Fixed(size) => self.input.take(*size)?.len(),
-            Type::Null | Type::Array(_) | Type::Map(_) | Type::Union(_) | Type::Record(_) => {
-                unreachable!("`value` reads these")
-            }
-        };
+        if let (Value::String(text) | Value::Bytes(text), None) = (value, mask) {
+            let Some(changed) = self.fields.change(action, text)? else { return Ok(false) };
+            put_bytes(self.out, &changed);
+            return Ok(true);
+        }
         match (action, mask) {
             (Action::Omit, _) => return Ok(false),
             (Action::Token | Action::Encrypt, _) => return Err(node.not_text()),
-            (Action::Keep | Action::Decrypt, _) => {
-                self.out.extend_from_slice(&before[..before.len() - self.input.rest.len()]);
-            }
-            (Action::Mask | Action::MaskButLastFour, Some(mask)) => {
-                put_bytes(self.out, mask);
-            }
+            (Action::Keep | Action::Decrypt, _) => self.out.extend_from_slice(read),
+            (Action::Mask | Action::MaskButLastFour, Some(mask)) => put_bytes(self.out, mask),
             (Action::Mask | Action::MaskButLastFour, None) => {
+                // The number 0 has one byte. The other scalars have a fixed size.
+                let is_number = matches!(value, Value::Integer(_) | Value::Symbol(_));
+                let zeros = if is_number { 1 } else { read.len() };
                 self.out.resize(self.out.len() + zeros, 0);
             }
         }
         Ok(true)
     }
+}
+
+fn text(bytes: &[u8]) -> Result<&str, Cause> {
+    str::from_utf8(bytes).map_err(|_| MALFORMED)
 }

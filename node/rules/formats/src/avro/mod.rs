@@ -10,8 +10,10 @@ mod logical;
 mod model;
 mod parse;
 mod print;
+mod reader;
 mod validate;
 
 pub use encode::put_bytes;
 pub use logical::{DECIMAL_BYTES_MAX, Logical};
 pub use model::{ByName, Field, Node, Schema, Type, TypeId};
+pub use reader::{Items, Malformed, Reader, Value};

@@ -1,8 +1,7 @@
 //! Checks a whole value in the binary encoding. A valid value needs no allocation.
 
-use super::{Field, Schema, Type, TypeId};
+use super::{Field, Items, Malformed, Reader, Schema, Type, TypeId, Value};
 use crate::limits::{DEPTH_MAX, validation_steps};
-use crate::varint::unzigzag;
 use crate::{Effort, InvalidValue, Payload};
 
 impl Schema {
@@ -16,9 +15,11 @@ impl Schema {
             return Some(Ok(()));
         }
         let steps_max = validation_steps(payload.bytes.len(), 0);
-        let mut walk = Walk::new(self, payload.bytes, steps_max.min(effort.steps));
+        let reader = Reader::new(self, payload.bytes);
+        let steps = steps_max.min(effort.steps) as u64;
+        let mut walk = Walk { reader, steps, path: Vec::new() };
         let fault = match walk.value(self.root, 0) {
-            Ok(()) if walk.rest.is_empty() => return Some(Ok(())),
+            Ok(()) if walk.reader.rest().is_empty() => return Some(Ok(())),
             Ok(()) => Fault::TrailingBytes,
             Err(Fault::Steps) if effort.steps < steps_max => return None,
             Err(fault) => fault,
@@ -28,8 +29,8 @@ impl Schema {
 
     /// A serializer names the subject after the record that it writes, also if the schema is a union of records.
     pub(crate) fn record_name(&self, payload: Payload<'_>) -> Option<&str> {
-        let id = match &self[self.root].kind {
-            Type::Union(branches) => Walk::new(self, payload.bytes, 0).branch(branches).ok()?,
+        let id = match Reader::<true>::new(self, payload.bytes).value(self.root).ok()? {
+            Value::Branch { index, branches } => branches[index],
             _ => self.root,
         };
         self[id].record_name()
@@ -51,26 +52,10 @@ pub(super) fn field_path(segments: &[&str]) -> String {
 
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 enum Fault {
-    #[error("the value ends too early")]
-    End,
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
     #[error("bytes follow the end of the value")]
     TrailingBytes,
-    #[error("the number does not fit into an int")]
-    Int,
-    #[error("the number does not fit into a long")]
-    Long,
-    #[error("a boolean must be 0 or 1")]
-    Boolean,
-    #[error("the length is negative")]
-    Length,
-    #[error("the string is not valid UTF-8")]
-    Utf8,
-    #[error("the enum has no symbol with this index")]
-    Symbol,
-    #[error("the union has no branch with this index")]
-    Branch,
-    #[error("a block does not have the size that it declares")]
-    BlockSize,
     #[error("the value declares too many items for its size")]
     Steps,
     #[error("the value has more than {DEPTH_MAX} levels")]
@@ -78,50 +63,31 @@ enum Fault {
 }
 
 struct Walk<'a, 'b> {
-    schema: &'a Schema,
-    rest: &'b [u8],
+    reader: Reader<'a, 'b, true>,
     /// A null takes no byte, so a few bytes can declare an endless array. Each field and item takes a step.
     steps: u64,
     /// Filled while a fault is returned.
     path: Vec<&'a str>,
 }
 
-impl<'a, 'b> Walk<'a, 'b> {
-    const fn new(schema: &'a Schema, rest: &'b [u8], steps: usize) -> Self {
-        Self { schema, rest, steps: steps as u64, path: Vec::new() }
-    }
-
+impl<'a> Walk<'a, '_> {
     /// Inlined into the loops of records and blocks, so that a scalar costs no call.
     #[expect(clippy::inline_always)]
     #[inline(always)]
     fn value(&mut self, mut id: TypeId, depth: usize) -> Result<(), Fault> {
         loop {
-            return match &self.schema[id].kind {
-                Type::Null => Ok(()),
-                Type::Boolean => match self.take(1)? {
-                    [0 | 1] => Ok(()),
-                    _ => Err(Fault::Boolean),
-                },
-                Type::Int => self.int().map(drop),
-                Type::Long => self.long().map(drop),
-                Type::Float => self.take(4).map(drop),
-                Type::Double => self.take(8).map(drop),
-                Type::Bytes => self.bytes().map(drop),
-                Type::String => self.string(),
-                Type::Fixed(size) => self.take(*size).map(drop),
-                Type::Enum { symbols, .. } => {
-                    symbols.get(self.int()? as usize).map(drop).ok_or(Fault::Symbol)
-                }
-                Type::Union(branches) => {
-                    id = self.branch(branches)?;
+            return match self.reader.value(id)? {
+                Value::Branch { index, branches } => {
+                    id = branches[index];
                     continue;
                 }
-                Type::Array(_) | Type::Map(_) | Type::Record(_) if depth == DEPTH_MAX => {
+                Value::Array(_) | Value::Map(_) | Value::Record(_) if depth == DEPTH_MAX => {
                     Err(Fault::Depth)
                 }
-                Type::Array(of) => self.blocks(*of, false, depth + 1),
-                Type::Map(of) => self.blocks(*of, true, depth + 1),
-                Type::Record(fields) => self.record(fields, depth + 1),
+                Value::Array(of) => self.items(of, false, depth + 1),
+                Value::Map(of) => self.items(of, true, depth + 1),
+                Value::Record(fields) => self.record(fields, depth + 1),
+                _scalar => Ok(()),
             };
         }
     }
@@ -136,83 +102,26 @@ impl<'a, 'b> Walk<'a, 'b> {
     }
 
     #[inline(never)]
-    fn blocks(&mut self, of: TypeId, has_keys: bool, depth: usize) -> Result<(), Fault> {
+    fn items(&mut self, of: TypeId, has_keys: bool, depth: usize) -> Result<(), Fault> {
         let segment = if has_keys { "*" } else { ITEMS };
-        loop {
-            let count = self.long()?;
-            if count == 0 {
-                return Ok(());
+        let mut items = Items::default();
+        while self.reader.next_item(&mut items)? {
+            // A block that declares too many items is refused before any is read.
+            if items.left_in_block() >= self.steps {
+                return Err(Fault::Steps);
             }
-            // A reader that skips the field trusts this size.
-            let size = if count < 0 { Some(self.long()?) } else { None };
-            let before = self.rest.len();
-            self.spend(count.unsigned_abs())?;
-            for _ in 0..count.unsigned_abs() {
-                let key = if has_keys { self.string() } else { Ok(()) };
-                key.and_then(|()| self.value(of, depth))
-                    .inspect_err(|_| self.path.push(segment))?;
-            }
-            if size.is_some_and(|size| size != (before - self.rest.len()) as i64) {
-                return Err(Fault::BlockSize);
-            }
+            self.steps -= 1;
+            let key = if has_keys { self.reader.string().map(drop) } else { Ok(()) };
+            key.map_err(Fault::from)
+                .and_then(|()| self.value(of, depth))
+                .inspect_err(|_| self.path.push(segment))?;
         }
+        Ok(())
     }
 
     #[inline]
     fn spend(&mut self, steps: u64) -> Result<(), Fault> {
         self.steps = self.steps.checked_sub(steps).ok_or(Fault::Steps)?;
         Ok(())
-    }
-
-    #[inline]
-    fn branch(&mut self, branches: &[TypeId]) -> Result<TypeId, Fault> {
-        branches.get(self.int()? as usize).copied().ok_or(Fault::Branch)
-    }
-
-    #[inline]
-    fn string(&mut self) -> Result<(), Fault> {
-        let bytes = self.bytes()?;
-        if bytes.is_ascii() || str::from_utf8(bytes).is_ok() { Ok(()) } else { Err(Fault::Utf8) }
-    }
-
-    #[inline]
-    fn bytes(&mut self) -> Result<&'b [u8], Fault> {
-        let len = usize::try_from(self.long()?).map_err(|_| Fault::Length)?;
-        self.take(len)
-    }
-
-    #[inline]
-    fn take(&mut self, len: usize) -> Result<&'b [u8], Fault> {
-        self.rest.split_off(..len).ok_or(Fault::End)
-    }
-
-    #[inline]
-    fn int(&mut self) -> Result<i64, Fault> {
-        self.number::<32>(Fault::Int)
-    }
-
-    #[inline]
-    fn long(&mut self) -> Result<i64, Fault> {
-        self.number::<64>(Fault::Long)
-    }
-
-    /// Unlike [`crate::varint::signed`], this refuses the bits that a reader would drop.
-    #[inline]
-    fn number<const BITS: u32>(&mut self, too_large: Fault) -> Result<i64, Fault> {
-        let mut raw = 0;
-        let mut shift = 0;
-        let mut rest = self.rest;
-        loop {
-            let byte = *rest.split_off_first().ok_or(Fault::End)?;
-            if shift + 7 > BITS && byte >> (BITS - shift) != 0 {
-                return Err(too_large);
-            }
-            raw |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                self.rest = rest;
-                return Ok(unzigzag(raw));
-            }
-            shift += 7;
-        }
     }
 }
