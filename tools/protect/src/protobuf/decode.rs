@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use flowstone_formats::protobuf::wire::{FIXED_32, Item, LENGTH};
+use flowstone_formats::protobuf::wire::{self, FIXED_32, Item, LENGTH};
 use flowstone_formats::protobuf::{Declared, Field, KEY, Mapping, Message, VALUE, camel_case};
 
 use super::MALFORMED;
@@ -36,22 +36,20 @@ impl<'a> Items<'a> {
         let mut items = Vec::new();
         // For each `oneof`, the field that is set, and the position of its first item that counts.
         let mut chosen = BTreeMap::new();
-        for Item { mut bytes, .. } in parts.iter().copied() {
-            while !bytes.is_empty() {
-                let item = Item::read(&mut bytes).ok_or(MALFORMED)?;
-                let field = message.field(item.number);
-                let Some(field) =
-                    field.filter(|it| Type::from(it.declared).takes(item, it.is_repeated()))
-                else {
-                    continue;
-                };
-                if let Some(oneof) = field.oneof
-                    && chosen.get(&oneof).is_none_or(|(number, _)| *number != item.number)
-                {
-                    chosen.insert(oneof, (item.number, items.len()));
-                }
-                items.push(item);
+        for item in parts.iter().flat_map(|part| wire::items(part.bytes)) {
+            let item = item.ok_or(MALFORMED)?;
+            let field = message.field(item.number);
+            let Some(field) =
+                field.filter(|it| Type::from(it.declared).takes(item, it.is_repeated()))
+            else {
+                continue;
+            };
+            if let Some(oneof) = field.oneof
+                && chosen.get(&oneof).is_none_or(|(number, _)| *number != item.number)
+            {
+                chosen.insert(oneof, (item.number, items.len()));
             }
+            items.push(item);
         }
         let mut position = 0;
         items.retain(|item| {
@@ -194,12 +192,9 @@ impl<'a> Decoder<'a, '_> {
         self.out.raw('[');
         for item in items {
             if let (Type::Number(wire_type), LENGTH) = (field.declared.into(), item.wire_type) {
-                let mut packed = item.bytes;
-                while !packed.is_empty() {
-                    let item =
-                        Item::read_value(item.number, wire_type, &mut packed).ok_or(MALFORMED)?;
+                for number in item.unpacked(wire_type) {
                     self.out.comma();
-                    self.value(field.declared, &[item], depth)?;
+                    self.value(field.declared, &[number.ok_or(MALFORMED)?], depth)?;
                 }
             } else {
                 self.out.comma();

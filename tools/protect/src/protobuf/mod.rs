@@ -5,7 +5,7 @@ mod decode;
 mod schema;
 
 pub(crate) use decode::decode;
-use flowstone_formats::protobuf::wire::{Item, LENGTH, VARINT};
+use flowstone_formats::protobuf::wire::{self, Item, LENGTH, VARINT};
 use flowstone_formats::protobuf::{Declared, Field, Id, KEY, Label, VALUE};
 pub(crate) use schema::Schema;
 use schema::{Kind, Type};
@@ -38,15 +38,15 @@ struct Reader<'a, 'b> {
 impl Reader<'_, '_> {
     fn message(
         &mut self,
-        mut bytes: &[u8],
+        bytes: &[u8],
         id: Id,
         node: &Node,
         depth: usize,
     ) -> Result<Vec<u8>, Cause> {
         let schema = self.schema;
         let mut out = Vec::new();
-        while !bytes.is_empty() {
-            let item = Item::read(&mut bytes).ok_or(MALFORMED)?;
+        for item in wire::items(bytes) {
+            let item = item.ok_or(MALFORMED)?;
             let Some(field) = known(schema, id, item) else { continue };
             match self.member(&field.name, item, field, node, depth)? {
                 Some(value) => item.put(&value, &mut out),
@@ -105,7 +105,7 @@ impl Reader<'_, '_> {
     /// One entry of a map. Its key is its name in a path.
     fn entry(
         &mut self,
-        mut bytes: &[u8],
+        bytes: &[u8],
         id: Id,
         node: &Node,
         depth: usize,
@@ -117,8 +117,8 @@ impl Reader<'_, '_> {
         let schema = self.schema;
         let mut key = None;
         let mut value = None;
-        while !bytes.is_empty() {
-            let item = Item::read(&mut bytes).ok_or(MALFORMED)?;
+        for item in wire::items(bytes) {
+            let item = item.ok_or(MALFORMED)?;
             match (item.number, known(schema, id, item)) {
                 (KEY, Some(_)) => key = Some(item),
                 (VALUE, Some(field)) => value = Some((item, field)),

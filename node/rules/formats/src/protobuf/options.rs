@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::tokens::integer;
 use super::tree::{Declarations, File, Options, Setting, Value};
 use super::types::{Coding, Declared, Field, Message, Types};
-use super::wire::{FIXED_32, Item, LENGTH, put_bits, put_bytes, put_tag};
+use super::wire::{self, FIXED_32, Item, LENGTH, put_bits, put_bytes, put_tag};
 
 /// The most levels of messages in an option of a descriptor. Deeper ones are left out, like options that no file declares.
 const OPTION_DEPTH_MAX: usize = 32;
@@ -122,11 +122,11 @@ impl<'a> Place<'a> {
     fn members(
         self,
         message: &'a Message,
-        mut bytes: &[u8],
+        bytes: &[u8],
         depth: usize,
     ) -> Vec<(&'a Field, Vec<Value>)> {
         let mut fields = BTreeMap::<_, (_, Vec<_>)>::new();
-        while let Some(mut item) = Item::read(&mut bytes).filter(|_| depth < OPTION_DEPTH_MAX) {
+        for item in wire::items(bytes).flatten().take_while(|_| depth < OPTION_DEPTH_MAX) {
             let number = item.number;
             let field = message.field(number).or_else(|| self.types.extension(message, number));
             let Some(field) = field.filter(|it| it.declared != Declared::Unknown) else { continue };
@@ -136,9 +136,7 @@ impl<'a> Place<'a> {
             if item.wire_type == wire_type {
                 items.push(item);
             } else if item.wire_type == LENGTH {
-                items.extend(std::iter::from_fn(|| {
-                    Item::read_value(number, wire_type, &mut item.bytes)
-                }));
+                items.extend(item.unpacked(wire_type).flatten());
             }
         }
         let values = fields.into_values().map(|(field, items)| {

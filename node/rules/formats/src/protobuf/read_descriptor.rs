@@ -6,7 +6,7 @@ use super::tree::{
     Service, Value, camel_case,
 };
 use super::types::SCALARS;
-use super::wire::{Item, LENGTH};
+use super::wire::{self, Item, LENGTH};
 use crate::limits::DEPTH_MAX;
 
 pub(super) fn read(bytes: &[u8]) -> Option<File> {
@@ -154,12 +154,8 @@ fn service(service: &Descriptor<'_>) -> Option<Service> {
 struct Descriptor<'a>(Vec<Item<'a>>);
 
 impl<'a> Descriptor<'a> {
-    fn read(mut bytes: &'a [u8]) -> Option<Self> {
-        let mut items = Vec::new();
-        while !bytes.is_empty() {
-            items.push(Item::read(&mut bytes)?);
-        }
-        Some(Self(items))
+    fn read(bytes: &'a [u8]) -> Option<Self> {
+        wire::items(bytes).collect::<Option<_>>().map(Self)
     }
 
     fn all(&self, number: u64) -> impl Iterator<Item = &'a [u8]> {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::wire::Item;
+use super::wire;
 
 /// The highest number of a field.
 pub(super) const NUMBER_MAX: i32 = (1 << 29) - 1;
@@ -164,8 +164,7 @@ impl Options {
 
     /// A boolean option of `descriptor.proto`, which has this name and this number there.
     pub(super) fn flag(&self, name: &str, number: u64) -> Option<bool> {
-        let mut bytes = &self.encoded[..];
-        let encoded = std::iter::from_fn(|| Item::read(&mut bytes)).find(|it| it.number == number);
+        let encoded = wire::items(&self.encoded).flatten().find(|it| it.number == number);
         let written = self.get(name).map(|it| matches!(it, Value::Word(word) if word == "true"));
         written.or(encoded.map(|it| it.integer() != 0))
     }

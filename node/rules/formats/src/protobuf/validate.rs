@@ -7,10 +7,9 @@
 use smallvec::SmallVec;
 
 use super::types::{Declared, Field, Id, KEY, Message, Types};
-use super::wire::{FIXED_32, FIXED_64, GROUP_END, GROUP_START, LENGTH};
+use super::wire::{GROUP_END, GROUP_START, Item, LENGTH, read_tag};
 use crate::InvalidValue;
 use crate::limits::DEPTH_MAX;
-use crate::varint::unsigned;
 
 const TRUNCATED: &str = "the bytes end within a field, or a number has more than 10 bytes";
 
@@ -51,9 +50,7 @@ impl Walker<'_> {
         }
         let mut seen_count = 0;
         while !bytes.is_empty() || group.is_some() {
-            let Some(tag) = varint(bytes) else { return refuse(TRUNCATED) };
-            let number = tag >> 3;
-            let wire_type = (tag & 7) as u8;
+            let Some((number, wire_type)) = read_tag(bytes) else { return refuse(TRUNCATED) };
             if wire_type == GROUP_END && group == Some(number) {
                 break;
             }
@@ -80,49 +77,39 @@ impl Walker<'_> {
 
     #[inline]
     fn field(self, field: &Field, wire_type: u8, bytes: &mut &[u8], depth: usize) -> Checked {
-        match (wire_type, field.declared) {
-            (LENGTH, Declared::String) => match delimited(bytes) {
-                Some(text) if is_utf8(text) => Ok(()),
-                Some(_) => refuse("the string is not valid UTF-8"),
-                None => refuse(TRUNCATED),
-            },
-            (LENGTH, Declared::Bytes) => {
-                delimited(bytes).map_or_else(|| refuse(TRUNCATED), |_| Ok(()))
+        let declared = field.declared;
+        let is_packed = wire_type == LENGTH && field.is_repeated() && declared.is_number();
+        match declared {
+            Declared::Unknown => {
+                return refuse(format!("the schema does not declare the type {}", field.type_name));
             }
-            (LENGTH, Declared::Message(id)) => match delimited(bytes) {
-                Some(mut inner) => self.message(self.0.message(id), &mut inner, None, depth + 1),
-                None => refuse(TRUNCATED),
-            },
-            (GROUP_START, Declared::Group(id)) => {
-                self.message(self.0.message(id), bytes, Some(field.number), depth + 1)
+            Declared::Group(id) if wire_type == GROUP_START => {
+                return self.message(self.0.message(id), bytes, Some(field.number), depth + 1);
             }
-            (_, Declared::Unknown) => {
-                refuse(format!("the schema does not declare the type {}", field.type_name))
+            _ if wire_type != declared.wire_type() && !is_packed => {
+                return refuse(format!("the wire type is not that of {}", field.type_name));
             }
-            (_, declared) if wire_type == declared.wire_type() => {
-                self.number(declared, wire_type, bytes)
+            _ => {}
+        }
+        let item = Item::read_value(field.number, wire_type, bytes);
+        match item {
+            Some(list) if is_packed => {
+                let mut numbers = list.unpacked(declared.wire_type());
+                numbers.try_for_each(|number| self.value(declared, number, depth))
             }
-            (LENGTH, declared) if field.is_repeated() && declared.is_number() => {
-                let Some(mut packed) = delimited(bytes) else { return refuse(TRUNCATED) };
-                while !packed.is_empty() {
-                    self.number(declared, declared.wire_type(), &mut packed)?;
-                }
-                Ok(())
-            }
-            _ => refuse(format!("the wire type is not that of {}", field.type_name)),
+            _ => self.value(declared, item, depth),
         }
     }
 
     #[inline]
-    fn number(self, declared: Declared, wire_type: u8, bytes: &mut &[u8]) -> Checked {
-        let bits = match wire_type {
-            FIXED_32 => bytes.split_off(..4).map(|_| 0),
-            FIXED_64 => bytes.split_off(..8).map(|_| 0),
-            _ => varint(bytes),
-        };
-        match (bits, declared) {
-            (None, _) => refuse(TRUNCATED),
-            (Some(bits), Declared::Enum(id)) => self.enum_value(id, bits as i32),
+    fn value(self, declared: Declared, item: Option<Item<'_>>, depth: usize) -> Checked {
+        let Some(mut item) = item else { return refuse(TRUNCATED) };
+        match declared {
+            Declared::String if !is_utf8(item.bytes) => refuse("the string is not valid UTF-8"),
+            Declared::Message(id) => {
+                self.message(self.0.message(id), &mut item.bytes, None, depth + 1)
+            }
+            Declared::Enum(id) => self.enum_value(id, item.integer() as i32),
             _ => Ok(()),
         }
     }
@@ -149,22 +136,6 @@ impl Walker<'_> {
         error.field.insert_str(0, &[name, list, dot].concat());
         Err(error)
     }
-}
-
-/// Most tags and lengths have one byte.
-#[inline]
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
-    if let [byte @ ..0x80, rest @ ..] = *bytes {
-        *bytes = rest;
-        return Some((*byte).into());
-    }
-    unsigned(bytes)
-}
-
-#[inline]
-fn delimited<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = usize::try_from(varint(bytes)?).ok()?;
-    bytes.split_off(..len)
 }
 
 #[inline]

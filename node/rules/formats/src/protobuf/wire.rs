@@ -1,4 +1,6 @@
 //! The wire format of Protobuf: a message is a list of numbered fields.
+//!
+//! Validation, the field rules, `flowstone consume --decode` and descriptors all read with it.
 
 use crate::varint::{put_unsigned, unsigned};
 
@@ -24,16 +26,47 @@ pub struct Item<'a> {
     pub bytes: &'a [u8],
 }
 
+/// The fields of a message. `None` stands for a malformed field, and is the last. Groups, which proto3 does not have, are not read.
+pub fn items(message: &[u8]) -> impl Iterator<Item = Option<Item<'_>>> {
+    until_empty(message, |rest| {
+        let (number, wire_type) = read_tag(rest)?;
+        Item::read_value(number, wire_type, rest)
+    })
+}
+
+/// Takes the number and the wire type of a field from the front of a message.
+#[inline]
+pub(super) fn read_tag(message: &mut &[u8]) -> Option<(u64, u8)> {
+    unsigned(message).map(|tag| (tag >> 3, (tag & 7) as u8))
+}
+
+#[inline]
+fn until_empty<'a>(
+    mut rest: &'a [u8],
+    read: impl Fn(&mut &'a [u8]) -> Option<Item<'a>>,
+) -> impl Iterator<Item = Option<Item<'a>>> {
+    std::iter::from_fn(move || {
+        if rest.is_empty() {
+            return None;
+        }
+        let item = read(&mut rest);
+        if item.is_none() {
+            rest = &[];
+        }
+        Some(item)
+    })
+}
+
 impl<'a> Item<'a> {
-    /// Takes a field from the front of a message. Groups, which proto3 does not have, are not read.
-    pub fn read(message: &mut &'a [u8]) -> Option<Self> {
-        let tag = unsigned(message)?;
-        Self::read_value(tag >> 3, (tag & 7) as u8, message)
+    /// The numbers of a packed list, in the form of [`items`].
+    #[inline]
+    pub fn unpacked(self, wire_type: u8) -> impl Iterator<Item = Option<Self>> {
+        until_empty(self.bytes, move |rest| Self::read_value(self.number, wire_type, rest))
     }
 
-    /// The same without a tag, as in a packed list.
+    /// Takes the value that follows a tag from the front of a message.
     #[inline]
-    pub fn read_value(number: u64, wire_type: u8, message: &mut &'a [u8]) -> Option<Self> {
+    pub(super) fn read_value(number: u64, wire_type: u8, message: &mut &'a [u8]) -> Option<Self> {
         let len = match wire_type {
             VARINT => {
                 let mut rest = *message;
