@@ -13,7 +13,7 @@ COMPARE := FLOWSTONED=$(or $(FLOWSTONED),$(BUILD)/dist/flowstoned) $(BUILD)/clie
 # Only the two programs read this variable, and the gate does not set it: a commit rebuilds no library and no test.
 VERSIONED := FLOWSTONE_VERSION=$$(python3 packaging/build_version.py)
 DIST_TIME := with link-time optimisation. On two cores, that takes about 20 minutes. TRAIN=1 adds a second build and a training.
-TRAINING := $(if $(PROFDATA),,$(if $(TRAIN),jars python profdata))
+TRAINING := $(if $(PROFDATA),,$(if $(TRAIN),any-java jars python profdata))
 
 .PHONY: dist help build image packages packages-fips repository packages-test demo cluster hybrid check test test-all test-status test-arm test-kernel fuzz mutants clients kill faults soak idle bench bench-quick micro flame audit messages cargo
 .DEFAULT_GOAL := help
@@ -127,7 +127,7 @@ ifeq ($(FLOWSTONED)$(MEASURE_CLUSTER),)
 endif
 
 bench: dist ## Flowstone beside Apache Kafka. HOSTS=a,b,c CLIENTS=d,e DRIVES=/mnt/nvme runs on your servers, and ROWS= chooses rows (benches/README.md).
-	@$(SETUP) python $(if $(MEASURE_CLUSTER),$(if $(OMB),jars),jars) $(if $(MEASURE_CLUSTER)$(HOSTS),,kcat) $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)
+	@$(SETUP) python $(if $(HOSTS)$(and $(MEASURE_CLUSTER),$(OMB)),any-java) $(if $(MEASURE_CLUSTER),$(if $(OMB),jars),jars) $(if $(MEASURE_CLUSTER)$(HOSTS),,kcat) $(if $(OMB),omb) $(if $(AIVEN),seaweedfs)
 	@if [ -z "$(MEASURE_CLUSTER)$(HOSTS)" ] && [ "$$(id -u)" = 0 ]; then $(SETUP) xfs network $(if $(FAULTS),,&& $(BUILD_FAULTS)); fi
 	@$(COMPARE) $(BENCH)
 

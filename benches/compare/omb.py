@@ -22,6 +22,7 @@ import stream
 import topology
 from clients import PATIENCE_SECONDS, ClientFailed
 from connection import Host, Program
+from facts import JAVA_MIN
 from harness.places import CLIENTS, KAFKA_4_4_LIBS
 from jit import Compilers
 from places import BENCH, CLIENT_CPU, DATA, on_cpus
@@ -172,8 +173,9 @@ def class_path() -> str:
     command = [
         "javac",
         "-nowarn",
+        # The client hosts may have an older Java than this machine.
         "--release",
-        "17",
+        str(JAVA_MIN),
         "-encoding",
         "UTF-8",
         "-d",

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings what the demo and the tests need, each thing once: `setup.sh THING...`, each of
-#   base kcat kerberos chromium jars older-jars applications omb aiven python lint librdkafka node go takeover deny valgrind profdata perf inferno xfs faketime network image containers packages repository package-tests release-tests ansible login machine arm promtool fips released seaweedfs minio
+#   base kcat kerberos chromium any-java jars older-jars applications omb aiven python lint librdkafka node go takeover deny valgrind profdata perf inferno xfs faketime network image containers packages repository package-tests release-tests ansible login machine arm promtool fips released seaweedfs minio
 # Debian's packages are installed only where a command is missing, and named first. All the rest goes into the build folder
 # ($FLOWSTONE_BUILD, or target/ in the clone), so deleting that folder undoes it.
 set -euo pipefail
@@ -13,6 +13,7 @@ build=$(cd "$build" && pwd)
 clients=$build/clients
 libraries=/usr/lib/$(uname -m)-linux-gnu
 python_version=$(cat "$repo/.python-version")
+java_release=25
 
 say() { echo "setup: $*"; }
 
@@ -27,6 +28,18 @@ want() { # PACKAGE WHY TEST...: the package is needed unless the test passes
   "$@" >/dev/null 2>&1 && return
   packages+=("$package")
   say "needs Debian's package $package ($why)"
+}
+
+# Debian 12 has no package of this release, so nothing is installed. After the thing `any-java`, Debian's JDK serves too.
+require_java() {
+  [ -n "$java_release" ] || return 0
+  local program found
+  for program in java javac; do
+    found=$("$program" --version 2>/dev/null | sed -nE '1s/^[a-z]+ ([0-9]+).*/\1/p') || true
+    [ "${found:-0}" -ge "$java_release" ] && continue
+    say "Kafka and its tools need Java $java_release, and the version of $program is ${found:-unknown}. Install a JDK $java_release, and put it first in PATH" >&2
+    exit 1
+  done
 }
 
 install_packages() {
@@ -63,10 +76,15 @@ declare_packages() {
       chromium)
         want chromium "a browser for the console's pages" chromium --version
         want chromium-driver "clicks and types in that browser" chromedriver --version ;;
+      any-java)
+        java_release=
+        want default-jdk-headless "Kafka's own tools" javac -version ;;
       jars | older-jars | omb | aiven)
-        want default-jdk-headless "Kafka's own tools" javac -version
+        require_java
         want maven "fetches Kafka by name from Maven Central" mvn --version ;;
-      applications) want postgresql "the database that Debezium reads" compgen -G '/usr/lib/postgresql/*/bin/initdb' ;;
+      applications)
+        require_java
+        want postgresql "the database that Debezium reads" compgen -G '/usr/lib/postgresql/*/bin/initdb' ;;
       python)
         want python3-venv "Python clients, in a virtual environment" python3 -c 'import venv, ensurepip'
         want curl "the manual's procedure for lost schemas" curl --version
@@ -457,5 +475,5 @@ bring_inferno() {
 declare_packages "$@"
 install_packages
 for thing in "$@"; do
-  case $thing in base | kcat | kerberos | chromium | perf | xfs | faketime | network | image | packages | repository | package-tests | machine) ;; *) "bring_$thing" ;; esac
+  case $thing in base | any-java | kcat | kerberos | chromium | perf | xfs | faketime | network | image | packages | repository | package-tests | machine) ;; *) "bring_$thing" ;; esac
 done
