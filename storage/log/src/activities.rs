@@ -18,12 +18,12 @@ pub enum Activity {
     Allocate,
     /// Writes to the active segment.
     Write,
-    /// Flushes segments, or changes the file that says that some are not flushed.
+    /// Flushes segments, or changes the file that records that some segments are not flushed.
     Flush,
     /// Stores the indexes and the producer snapshot of sealed segments.
     Store,
-    /// Writes the files that record what the log lacks: removed tombstones, or segments that are
-    /// only in tiered storage.
+    /// Writes the files that record the log's removed tombstones, and its segments that are only in
+    /// tiered storage.
     Tombstones,
     /// Reads files, and rebuilds damaged indexes.
     Read,
@@ -35,7 +35,7 @@ pub enum Activity {
     Repair,
     /// Stores one result of a compaction pass or of a repair.
     PassStep,
-    /// Puts cleaned segments in the place of the old ones, or writes over damaged bytes.
+    /// Replaces old segments with cleaned ones, or overwrites damaged bytes.
     Swap,
     /// Copies the log to another log directory.
     Move,
@@ -50,8 +50,8 @@ pub enum Activity {
 
 const COUNT: usize = Close as usize + 1;
 
-/// The two activities of a row never run at once. The right one has priority: while it waits, the
-/// left one does not begin. Each row's comment gives the reason for the conflict.
+/// The two activities of a row never run at once. The right activity has priority: while it waits,
+/// the left activity does not begin. Each row's comment gives the reason for the conflict.
 const CONFLICTS: &[(Activity, Activity)] = &[
     (Commit, Commit),     // Batches are built and acknowledged in the order of the log.
     (Allocate, Allocate), // A late allocation would add zeros to a sealed segment.
@@ -97,7 +97,8 @@ const BLOCKERS: [u32; COUNT] = {
 /// The activities of one log.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Activities {
-    /// How many tasks run each activity, and then how many wait for each.
+    /// The first half counts the tasks that run each activity. The second half counts the tasks
+    /// that wait for each.
     counts: [u32; 2 * COUNT],
     /// One bit for each count that is not zero.
     present: u32,

@@ -7,10 +7,10 @@ use alloc::string::String;
 use core::fmt::Write;
 use flowstone_types::{NodeId, Offset, Uuid};
 
-/// A text file that is not what it should be; the reader falls back to something safe or refuses.
+/// A malformed text file. The reader falls back to a safe value, or refuses the file.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CorruptCheckpoint {
-    /// Not the version we know (0 for checkpoints).
+    /// The version is unknown. Checkpoints have version 0.
     #[error("unknown version")]
     Version,
     /// A line that does not parse.
@@ -19,12 +19,13 @@ pub enum CorruptCheckpoint {
     /// More or fewer entries than the file says.
     #[error("not as many entries as announced")]
     Count,
-    /// A property that must be there is missing or malformed.
+    /// A required property is missing or malformed.
     #[error("{0} is missing or malformed")]
     Property(&'static str),
 }
 
-/// Entries of a checkpoint file: a version line, a count line, then as many lines.
+/// The entries of a checkpoint file. The file has a version line, a count line, and one line for
+/// each entry.
 pub(crate) struct Lines<'a> {
     lines: core::str::Lines<'a>,
     left: usize,
@@ -117,7 +118,8 @@ pub fn decode_partition_metadata(text: &str) -> Result<Uuid, CorruptCheckpoint> 
     }
 }
 
-/// Who a log directory belongs to: `meta.properties`, version 1.
+/// The file `meta.properties`, version 1. It names the cluster and the node that own a log
+/// directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MetaProperties {
     /// The cluster's id.
@@ -139,8 +141,8 @@ impl MetaProperties {
         text
     }
 
-    /// Whether a broker with ZooKeeper has written the file. Kafka's move to KRaft leaves the file as it is. So the directory is
-    /// [`NotKraft`] only if its node has no metadata log.
+    /// Whether a ZooKeeper-mode broker wrote the file. Kafka's migration to KRaft does not change
+    /// the file. So the directory is [`NotKraft`] only if its node has no metadata log.
     pub fn began_with_zookeeper(text: &str) -> bool {
         properties(text).get("version").is_some_and(|it| it == "0")
     }
@@ -176,19 +178,20 @@ impl MetaProperties {
 )]
 pub struct NotKraft;
 
-/// Reads Java's property format, of which ids need the escape `\` only.
+/// Reads Java's properties format. Ids need only the escape `\`.
 fn properties(text: &str) -> BTreeMap<&str, String> {
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', '!']));
     let pairs = lines.filter_map(|line| line.split_once('='));
     pairs.map(|(key, value)| (key.trim(), value.trim().replace('\\', ""))).collect()
 }
 
-/// The text of `.kafka_cleanshutdown`; `broker_epoch` is -1 where there is none (KIP-966).
+/// The text of `.kafka_cleanshutdown` (KIP-966). `broker_epoch` is -1 if the broker has no epoch.
 pub fn encode_clean_shutdown(broker_epoch: i64) -> String {
     format!(r#"{{"version":0,"brokerEpoch":{broker_epoch}}}"#)
 }
 
-/// The broker epoch in a `.kafka_cleanshutdown`, where it can be read. Earlier builds write `"broker_epoch":"42"`.
+/// The broker epoch in a `.kafka_cleanshutdown`, if it can be read. Earlier builds write
+/// `"broker_epoch":"42"`.
 pub fn decode_clean_shutdown(text: &str) -> Option<i64> {
     let names = [r#""brokerEpoch""#, r#""broker_epoch""#];
     let (_, value) = names.iter().find_map(|name| text.split_once(name))?;

@@ -1,17 +1,22 @@
-//! Log compaction, decided: which log is due, which records stay, and how an interrupted swap ends.
+//! The decisions of log compaction: which log is due, which records stay, and how to finish an
+//! interrupted swap.
 //!
-//! A pass has two stages. A [`Mapping`] reads the dirty segments and notes the last offset of each key. A [`Sweep`] then reads
-//! the segments from the log start on, in groups, and makes one cleaned segment of each group, or more if the group grows.
-//! The shell reads and writes the files, and feeds both stages through a [`SpanReader`]. Expired tombstones alone need no
-//! mapping, and a sweep of only their segments.
+//! A pass has two stages. A [`Mapping`] reads the dirty segments and notes the last offset of each
+//! key. A [`Sweep`] then reads the segments from the log start on, in groups, and makes one cleaned
+//! segment of each group, or more if the group grows. The shell reads and writes the files, and
+//! feeds both stages through a [`SpanReader`]. A pass that only removes expired tombstones needs no
+//! mapping, and sweeps only their segments.
 //!
 //! Invariants:
 //! - The last committed record of each key stays, unless it is a tombstone past its delete horizon.
-//! - A marker stays while a batch of its transaction does. So a pass may stop after any group.
-//! - The cleaned segments of a group begin at its base offset, and end with its last batch. Each begins where the last batch of
-//!   the one before ends. So the segments that they replace can be told from their batches alone.
-//! - The first batch of each leader epoch stays. A new replica learns the epochs from the batches. As a leader, it must tell
-//!   a former one exactly where its uncommitted records begin.
+//! - A transaction marker stays while any batch of its transaction stays. So a pass may stop after
+//!   any group.
+//! - The cleaned segments of a group begin at the group's base offset, and end with its last batch.
+//!   Each cleaned segment begins where the last batch of the previous one ends. So their batches
+//!   alone show which segments they replace.
+//! - The first batch of each leader epoch stays, because a new replica learns the epochs from the
+//!   batches. When that replica leads, it must tell a former leader exactly where the former
+//!   leader's uncommitted records begin.
 
 mod checkpoint;
 mod choice;
@@ -46,7 +51,7 @@ pub struct Span {
     pub end: Offset,
 }
 
-/// Why a log cannot be compacted. The group of segments with the cause stays as it is.
+/// Why a log cannot be compacted. The affected group of segments is not changed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum Uncleanable {
     /// A segment does not consist of whole batches.
@@ -56,7 +61,7 @@ pub enum Uncleanable {
         base: Offset,
         /// Where its good batches end.
         position: u64,
-        /// What is there.
+        /// What was found at that position.
         found: End,
     },
     /// The records of a batch cannot be read.

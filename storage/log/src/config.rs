@@ -1,4 +1,4 @@
-//! What one log asks of its storage: the topic configs that decide when it rolls, flushes and forgets.
+//! The topic configs that decide when a log rolls, flushes and deletes segments.
 
 use flowstone_types::{Offset, Timestamp};
 
@@ -8,28 +8,30 @@ pub enum Durability {
     /// Acknowledged after it is on stable storage.
     #[default]
     Flushed,
-    /// Acknowledged from the page cache, as Kafka does by default: survives the process, not a power cut.
+    /// Acknowledged from the page cache, as Kafka does by default. The records survive a crash of
+    /// the process, but not a power cut.
     Written,
     /// Acknowledged from the memory of the process.
     Memory,
 }
 
-/// The configs of one log. Times in ms, sizes in bytes; -1 is "no limit" where Kafka has it so.
+/// The configs of one log. Times are in ms, and sizes in bytes. -1 means "no limit" for the same
+/// configs as in Kafka.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LogConfig {
-    /// `segment.bytes`: size that closes a segment.
+    /// `segment.bytes`: a segment rolls at this size.
     pub segment_bytes: u32,
-    /// `segment.ms`: age that closes a segment, by the timestamps of its batches.
+    /// `segment.ms`: a segment rolls at this age, measured by the timestamps of its batches.
     pub segment_ms: i64,
     /// `segment.jitter.ms`: up to this much is taken off `segment.ms`, so that logs do not roll together.
     pub segment_jitter_ms: i64,
-    /// `segment.index.bytes`: size that an index may reach before it closes its segment.
+    /// `segment.index.bytes`: a segment rolls when one of its indexes reaches this size.
     pub segment_index_bytes: u32,
     /// `index.interval.bytes`: bytes of batches between two index entries.
     pub index_interval_bytes: u32,
     /// Whether `cleanup.policy` contains `delete`; without it nothing is deleted.
     pub delete: bool,
-    /// `Some` where `cleanup.policy` contains `compact`.
+    /// `Some` if `cleanup.policy` contains `compact`.
     pub compaction: Option<Compaction>,
     /// `retention.ms`, by a segment's largest timestamp; -1 keeps for ever.
     pub retention_ms: i64,
@@ -72,7 +74,8 @@ impl Default for LogConfig {
 /// The configs of a compacted log.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Compaction {
-    /// `delete.retention.ms`: how long tombstones and markers stay after the older records that they concern are gone.
+    /// `delete.retention.ms`: how long tombstones and markers stay after their older records are
+    /// gone.
     pub delete_retention_ms: i64,
     /// `min.compaction.lag.ms`: a segment with a younger record is not compacted.
     pub min_lag_ms: i64,
@@ -80,8 +83,8 @@ pub struct Compaction {
     pub max_lag_ms: i64,
     /// `min.cleanable.dirty.ratio`.
     pub min_dirty_ratio: f64,
-    /// For the log of a coordinator, which reads all of it at a failover. From this size on, the active segment is rolled
-    /// when it is much larger than the clean segments.
+    /// From this size on, the active segment is rolled when it is much larger than the clean
+    /// segments. This is set for the log of a coordinator, which reads the whole log at a failover.
     pub early_roll_bytes: Option<u64>,
 }
 
@@ -91,8 +94,9 @@ impl Compaction {
         self.max_lag_ms != i64::MAX
     }
 
-    /// No tombstone expires from this offset on. Applications restore a table until they have the record before the high
-    /// watermark, which Kafka never removes. A deadline matters more.
+    /// No tombstone expires from this offset on. Applications restore a table until they have the
+    /// record before the high watermark, and Kafka never removes that record. If
+    /// `max.compaction.lag.ms` is set, it has priority, and that record may expire too.
     pub const fn kept_from(&self, high_watermark: Offset) -> Offset {
         if self.has_deadline() { high_watermark } else { high_watermark.plus(-1) }
     }

@@ -20,8 +20,8 @@ pub struct Epochs {
 }
 
 impl Epochs {
-    /// Notes that the batch at `start` was written in `epoch`. An epoch that is known keeps its
-    /// start; entries that contradict the new one are dropped, as Kafka drops them.
+    /// Notes that the batch at `start` was written in `epoch`. A known epoch keeps its start
+    /// offset. Entries that contradict the new one are dropped, as in Kafka.
     pub fn assign(&mut self, epoch: LeaderEpoch, start: Offset) {
         if epoch < LeaderEpoch(0) {
             return; // Old batches without an epoch.
@@ -34,7 +34,8 @@ impl Epochs {
         self.dirty = true;
     }
 
-    /// Corrects the file by a batch that was found in the log, which is always right. Epochs that contradict it go.
+    /// Corrects the epochs from a batch that was found in the log. The batch is always right, so
+    /// epochs that contradict it are removed.
     pub fn found(&mut self, epoch: LeaderEpoch, start: Offset) {
         if epoch < LeaderEpoch(0) {
             return; // Old batches without an epoch.
@@ -63,21 +64,23 @@ impl Epochs {
         self.entries.last().map(|(epoch, _)| *epoch)
     }
 
-    /// The epoch in which the batch at `offset` was written; -1 where that is not known.
+    /// The epoch in which the batch at `offset` was written, or -1 if it is unknown.
     pub fn of(&self, offset: Offset) -> LeaderEpoch {
         let after = self.entries.partition_point(|(_, start)| *start <= offset);
         after.checked_sub(1).map_or(LeaderEpoch::NONE, |at| self.entries[at].0)
     }
 
-    /// Whether a batch has another epoch than the one that is known for its offsets. Old batches have none.
+    /// Whether a batch's epoch differs from the known epoch of its offsets. Old batches have no
+    /// epoch.
     pub fn contradict(&self, batch: &BatchHeader) -> bool {
         let known = self.of(batch.base_offset);
         let told = batch.leader_epoch;
         known != told && known != LeaderEpoch::NONE && told != LeaderEpoch::NONE
     }
 
-    /// Whether the last batch of a log is believed, if a checkpoint that was stored after it contradicts it. No checksum covers either.
-    /// The batch `before` it decides if it can. Otherwise the lower epoch counts, because one that is too high would fence the leader.
+    /// Whether the log's last batch wins against a checkpoint that was stored later and contradicts
+    /// it. No checksum covers either epoch. The batch `before` the last one decides if it can.
+    /// Otherwise the lower epoch wins, because an epoch that is too high would fence the leader.
     pub fn is_outweighed_by(&self, before: Option<&BatchHeader>, last: &BatchHeader) -> bool {
         let known = self.of(last.base_offset);
         let told = last.leader_epoch;
@@ -88,8 +91,9 @@ impl Epochs {
         }
     }
 
-    /// Kafka's `endOffsetFor`: the largest epoch not above `epoch`, and where the next one began
-    /// (`log_end` for the latest). (-1, -1) where nothing can be said.
+    /// Kafka's `endOffsetFor`. Returns the largest epoch that is not above `epoch`, and the start
+    /// offset of the next epoch. For the latest epoch, that offset is `log_end`. Returns (-1, -1)
+    /// if the answer is unknown.
     pub fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> (LeaderEpoch, Offset) {
         let unknown = (LeaderEpoch::NONE, Offset(-1));
         if epoch == LeaderEpoch::NONE {
@@ -115,7 +119,8 @@ impl Epochs {
         is_changed
     }
 
-    /// Forgets the epochs that ended before `start`; the one that covers it now begins there.
+    /// Forgets the epochs that ended before `start`. The epoch that contains `start` now begins
+    /// there.
     pub fn truncate_from_start(&mut self, start: Offset) {
         let after = self.entries.partition_point(|(_, at)| *at <= start);
         if let Some(covering) = after.checked_sub(1)
@@ -127,8 +132,9 @@ impl Epochs {
         }
     }
 
-    /// Lets the first epoch begin at `start`, if records before `start` were deleted. They may include its first batch, and
-    /// compaction may have left a gap behind it. If the epoch began too late, a former leader would keep its uncommitted
+    /// Moves the start of the first epoch down to `start`, if records before `start` were deleted.
+    /// The deleted records may include the epoch's first batch, and compaction may have left a gap
+    /// after that batch. If the epoch began too late, a former leader would keep its uncommitted
     /// records in that gap. The log must have no batch between `start` and its first known epoch.
     pub fn extend_to_start(&mut self, start: Offset) {
         if let Some((_, first)) = self.entries.first_mut()
@@ -161,7 +167,7 @@ impl Epochs {
         core::mem::take(&mut self.dirty).then(|| self.encode())
     }
 
-    /// Says that the text last taken was not stored after all.
+    /// Notes that the text from the last `take_dirty` was not stored.
     pub fn mark_dirty(&mut self) {
         self.dirty = true;
     }

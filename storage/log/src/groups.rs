@@ -65,7 +65,8 @@ impl Groups {
         self.of(route).overlap.is_on()
     }
 
-    /// Whether the drive's latency is its limit: its writes are slow, and do not slow each other down.
+    /// Whether the drive is limited by latency: its writes are slow, but they do not slow each
+    /// other down.
     pub const fn has_room_to_overlap(&self) -> bool {
         self.journal.overlap.is_on() || self.segments.overlap.is_on()
     }
@@ -96,7 +97,8 @@ impl Groups {
         others
     }
 
-    /// Notes that a group's write to the journal begins. Returns whether the next one may begin before its end.
+    /// Notes that a group's write to the journal begins. Returns whether the next write may begin
+    /// before this one ends.
     pub fn begin_append(&mut self, now: Instant) -> bool {
         let overlap = &self.journal.overlap;
         if overlap.is_on() {

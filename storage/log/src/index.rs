@@ -1,11 +1,12 @@
 //! A segment's two sparse indexes, in Kafka's formats.
 //!
-//! Built in memory while a segment is written and stored once, when it is sealed: no update in
-//! place, so a crash can never leave half of one. Entries are big-endian and relative to the
-//! segment's base offset. A file that Kafka preallocated ends in zero entries, which are no entries.
+//! The indexes are built in memory while a segment is written, and stored once, when it is sealed.
+//! They are not updated in place, so a crash never leaves half an update. Entries are big-endian
+//! and relative to the segment's base offset. A file that Kafka preallocated ends in zero entries,
+//! which are ignored.
 //!
-//! An entry only tells where to start looking: where memory is short, some can go, and every lookup still finds
-//! what it found before.
+//! An entry only tells a lookup where to start reading. So entries can be dropped when memory is
+//! short, and every lookup still has the same result.
 
 use crate::point_from_end;
 use alloc::vec::Vec;
@@ -21,13 +22,12 @@ pub enum CorruptIndex {
     /// An entry that does not come after the one before it.
     #[error("entry {0} is out of order")]
     Order(usize),
-    /// An entry that points outside of the segment.
+    /// An entry that points outside the segment.
     #[error("entry {0} points behind the segment's end")]
     Position(usize),
 }
 
-/// Makes room for some more entries where there is none: a quarter, since twice as many would hold half of the memory
-/// for nothing.
+/// Grows a full vector by a quarter. Doubling would leave half of the memory unused.
 fn make_room<T>(entries: &mut Vec<T>) {
     if entries.len() == entries.capacity() {
         entries.reserve_exact(entries.len() / 4 + ENTRIES_MIN);
@@ -40,7 +40,7 @@ fn cut<T>(entries: &mut Vec<T>, count: usize) {
     entries.shrink_to(count + count / 4 + ENTRIES_MIN);
 }
 
-/// Entries that an index has room for at least.
+/// An index has room for at least this many entries.
 const ENTRIES_MIN: usize = 16;
 
 /// Offset of a batch's last record, relative to the segment's base, and the batch's position.
@@ -50,7 +50,7 @@ struct Place {
     position: u32,
 }
 
-/// `.index`: from the last offset of a batch to where that batch starts.
+/// `.index`: maps the last offset of a batch to the batch's position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OffsetIndex {
     base: Offset,
@@ -74,7 +74,8 @@ impl OffsetIndex {
         self.places.push(Place { relative, position });
     }
 
-    /// Forgets every other entry where that leaves no more than `gap` bytes between two; never the last one.
+    /// Drops every second entry, if that leaves at most `gap` bytes between two entries. The last
+    /// entry always stays.
     pub(crate) fn thin(&mut self, gap: u32) {
         let mut kept = 0;
         let mut before = 0;
@@ -91,7 +92,7 @@ impl OffsetIndex {
         cut(&mut self.places, kept);
     }
 
-    /// Forgets the batches that reach `end`.
+    /// Drops the entries from the offset `end` on.
     pub(crate) fn truncate(&mut self, end: Offset) {
         let count = self.places.partition_point(|p| self.base.0 + i64::from(p.relative) < end.0);
         cut(&mut self.places, count);
@@ -112,7 +113,7 @@ impl OffsetIndex {
         self.places.get(at).is_some_and(|place| offset(place) < offsets.end)
     }
 
-    /// Position of the last indexed batch; 0 where none is.
+    /// The position of the last indexed batch, or 0 if there is none.
     pub fn last_position(&self) -> u32 {
         self.places.last().map_or(0, |p| p.position)
     }
@@ -188,7 +189,8 @@ struct Moment {
     relative: u32,
 }
 
-/// `.timeindex`: the largest timestamp so far, and the last offset of the batch that brought it.
+/// `.timeindex`: the largest timestamp so far, and the last offset of the batch that has this
+/// timestamp.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TimeIndex {
     base: Offset,
@@ -204,8 +206,8 @@ impl TimeIndex {
         Self { base, moments: Vec::new() }
     }
 
-    /// Notes the largest timestamp so far, unless it is the one noted last. "No timestamp" (-1) is
-    /// never noted.
+    /// Notes the largest timestamp so far, unless the last entry already has it. "No timestamp"
+    /// (-1) is never noted.
     pub(crate) fn push(&mut self, largest: TimestampOffset) {
         if largest.timestamp.0 > self.moments.last().map_or(Timestamp::NONE.0, |m| m.timestamp) {
             let relative = (largest.offset.0 - self.base.0) as u32;
@@ -214,7 +216,8 @@ impl TimeIndex {
         }
     }
 
-    /// Forgets the entries that `index` has no place for: of those between two places, the last one stays.
+    /// Thins the entries to match `index`. Between two entries of `index`, only the last time entry
+    /// stays.
     pub(crate) fn thin(&mut self, index: &OffsetIndex) {
         let mut places = index.places.iter().map(|place| place.relative).peekable();
         let mut kept = 0;
@@ -230,7 +233,7 @@ impl TimeIndex {
         cut(&mut self.moments, kept);
     }
 
-    /// Forgets the batches that reach `end`.
+    /// Drops the entries from the offset `end` on.
     pub(crate) fn truncate(&mut self, end: Offset) {
         let count = self.moments.partition_point(|m| self.entry(*m).offset < end);
         cut(&mut self.moments, count);
@@ -246,7 +249,7 @@ impl TimeIndex {
         self.moments.last().map(|m| self.entry(*m))
     }
 
-    /// An offset such that no record before it is as late as `timestamp`.
+    /// All records before the returned offset are older than `timestamp`.
     pub fn floor(&self, timestamp: Timestamp) -> Offset {
         let after = self.moments.partition_point(|m| m.timestamp < timestamp.0);
         after.checked_sub(1).map_or(self.base, |at| self.entry(self.moments[at]).offset)

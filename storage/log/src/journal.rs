@@ -1,17 +1,20 @@
 //! The journal of a log directory: batches that are acknowledged before their segments are flushed.
 //!
-//! Separate because the writer and the recovery must agree on the format. A frame has a head, the heads of its
-//! entries, and the bytes of each entry: a piece of one segment's file, byte for byte. Replay writes the bytes to
-//! their place; a second replay changes nothing.
+//! This module is separate because the writer and the recovery must agree on the format. A frame
+//! has a head, the heads of its entries, and the bytes of each entry. An entry is an exact copy of
+//! a piece of one segment's file. A replay writes those bytes to their position in the segment, so
+//! a second replay changes nothing.
 //!
 //! A frame may also have *marks* (`journal/marks.rs`).
 //!
-//! A journal's file is used again and again. Invariants:
-//! - A frame of an earlier use is never taken for one of the current use. Each use has a random generation. Each frame
-//!   holds the generation, its number in the file, and a checksum over its heads, which hold one for each entry.
-//! - A use begins with an empty frame, which is durable before the next one follows.
-//! - A frame holds how many frames of its generation were durable before its append began. If one of those is missing,
-//!   the journal is damaged (see [`Walk`]).
+//! A journal's file is reused many times. One *use* lasts from one reset of the file to the next.
+//! Invariants:
+//! - A frame of an earlier use is never mistaken for a frame of the current use. Each use has a
+//!   random generation. Each frame holds the generation, its number in the file, and a checksum
+//!   over its heads. The head of each entry holds the checksum of that entry.
+//! - A use begins with an empty frame, which is durable before the next frame is written.
+//! - A frame records how many frames of its generation were durable before its append began. If one
+//!   of those frames is missing, the journal is damaged (see [`Walk`]).
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -31,40 +34,40 @@ pub use checksum::{checksum, checksum_of_batches};
 pub use marks::{MARK_BYTES, MARKS_MAX, Mark, Missing, mark_frame, seal_marked_frame};
 pub use walk::{Contents, Next, Walk};
 
-/// What a frame begins with: name and version of the format.
+/// The first bytes of a frame: the name and the version of the format.
 const MAGIC: [u8; 8] = *b"FSJRNL\0\x02";
 /// Bytes of a frame's head: magic, checksum, length of the frame, length of all its heads, generation, number,
 /// frames before the append, count of entries.
 pub const FRAME_HEAD_BYTES: usize = 8 + 4 + 4 + 4 + 8 + 8 + 8 + 4;
-/// Bytes of an entry's head: topic id, partition, segment, position, where in the frame its bytes are, how
-/// many, their checksum, the offset behind them, and the length of the topic's name, which follows.
+/// Bytes of an entry's head: topic id, partition, segment, position in the segment, position in the
+/// frame, length, checksum, end offset, and the length of the topic's name. The name follows.
 const ENTRY_HEAD_BYTES: usize = 16 + 4 + 8 + 8 + 4 + 4 + 4 + 8 + 2;
-/// Largest frame: what claims more is none.
+/// The size limit of a frame. A head that claims a larger size is not a frame.
 pub const FRAME_BYTES_MAX: usize = 4 << 20;
-/// A frame begins at a multiple of that many bytes in its file.
+/// A frame begins at a multiple of this many bytes in its file.
 pub const FRAME_ALIGN_BYTES: usize = 4096;
 
-/// Where the checksum stands; it covers what follows it, up to the end of the heads.
+/// The position of the checksum. It covers the bytes after it, up to the end of the heads.
 const CHECKSUM_AT: usize = 8;
 const COVERED_FROM: usize = CHECKSUM_AT + 4;
 
-/// Where bytes belong.
+/// The place of an entry's bytes in a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place<'a> {
     /// The topic.
     pub topic_id: Uuid,
-    /// Its name, which names the partition's directory.
+    /// The topic's name, which is part of the name of the partition's directory.
     pub topic: &'a str,
     /// The partition.
     pub index: i32,
     /// The base offset of the segment.
     pub segment: Offset,
-    /// The position in its file.
+    /// The position in the segment's file.
     pub position: u64,
 }
 
 impl Place<'_> {
-    /// Bytes of the head of an entry of this place.
+    /// The size of the head of an entry for this place.
     pub fn head_bytes(&self) -> usize {
         ENTRY_HEAD_BYTES + self.topic.len()
     }
@@ -85,7 +88,7 @@ impl Place<'_> {
     }
 }
 
-/// What an entry brings.
+/// Describes the bytes of an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Content {
     /// Where its bytes are in the frame.
@@ -96,20 +99,20 @@ pub struct Content {
     pub end: Offset,
 }
 
-/// Where a frame belongs.
+/// Identifies a frame within its file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
-    /// Which use of the file.
+    /// Identifies the use of the file.
     pub generation: u64,
-    /// Its number in that use, from 0.
+    /// The frame's number in that use, from 0.
     pub number: u64,
-    /// How many frames of that use were on stable storage before the append began that it is of, without a gap.
-    /// Earlier appends that were still in flight do not count.
+    /// How many frames of that use were on stable storage, without a gap, when this frame's append
+    /// began. Earlier appends that were still in flight do not count.
     pub settled: u64,
 }
 
-/// Fills in the head of a frame of `len` bytes: `heads` has [`FRAME_HEAD_BYTES`] of room in front of the heads of its
-/// entries, of which there are so many.
+/// Fills in the head of a frame of `len` bytes. `heads` has [`FRAME_HEAD_BYTES`] of room, followed
+/// by the heads of the entries. `entries` is their number.
 pub fn seal_frame(heads: &mut [u8], len: usize, stamp: Stamp, entries: u32) {
     assert!(len <= FRAME_BYTES_MAX && heads.len() <= len);
     let number = |number: usize| u32::try_from(number).expect("checked above");
@@ -125,7 +128,7 @@ pub fn seal_frame(heads: &mut [u8], len: usize, stamp: Stamp, entries: u32) {
     heads[CHECKSUM_AT..COVERED_FROM].copy_from_slice(&checksum.to_be_bytes());
 }
 
-/// How long the frame is that begins with these bytes; `None` where none begins.
+/// The length of the frame that begins with these bytes. `None` if they do not begin a frame.
 pub fn frame_len(head: &[u8]) -> Option<usize> {
     if head.len() < FRAME_HEAD_BYTES
         || ![MAGIC, marks::MAGIC, first::MAGIC].contains(head.first_chunk()?)
@@ -139,13 +142,13 @@ pub fn frame_len(head: &[u8]) -> Option<usize> {
 /// A frame that was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
-    /// Where it belongs.
+    /// The frame's stamp.
     pub stamp: Stamp,
-    /// Bytes of it.
+    /// The frame's size in bytes.
     pub len: usize,
-    /// What it brings.
+    /// The pieces of segments in the frame.
     pub entries: Vec<FrameEntry>,
-    /// What it says of partitions.
+    /// The frame's marks, each with its partition.
     pub marks: Vec<(PartitionId, Mark)>,
 }
 
@@ -154,26 +157,26 @@ pub struct Frame {
 pub struct FrameEntry {
     /// The topic.
     pub topic_id: Uuid,
-    /// Its name.
+    /// The topic's name.
     pub topic: String,
     /// The partition.
     pub index: i32,
     /// The base offset of the segment.
     pub segment: Offset,
-    /// The position in its file.
+    /// The position in the segment's file.
     pub position: u64,
     /// Where its bytes are in the frame.
     pub bytes: Range<usize>,
-    /// Whether they are there as they were written.
+    /// Whether the entry's bytes are intact.
     pub is_whole: bool,
-    /// The offset after the last of its batches, where the frame tells: the first version of the format does not.
+    /// The offset after the entry's last batch. `None` in version 1 of the format.
     pub end: Option<Offset>,
     /// What a replay may have to create. [`Walk::end`] sets it from the marks of the file.
     pub missing: Missing,
 }
 
 impl Frame {
-    /// Reads a frame; `None` where there is none, or its heads are torn.
+    /// Reads a frame. `None` if there is no frame, or if its heads are torn.
     pub fn parse(frame: &[u8]) -> Option<Self> {
         let len = frame_len(frame)?;
         if frame[..8] == first::MAGIC {
@@ -202,7 +205,7 @@ impl Frame {
         (fits && stamp.settled <= stamp.number).then_some(Self { stamp, len, entries, marks })
     }
 
-    /// Whether all that it brings is there as it was written.
+    /// Whether all entries are intact.
     pub fn is_whole(&self) -> bool {
         self.entries.iter().all(|entry| entry.is_whole)
     }

@@ -1,6 +1,7 @@
 //! The file `flowstone-kept`, in the directory of a deleted topic's log that is kept for an undelete.
 //!
-//! The checkpoints of a log directory go by the topic's name, which a new topic may take. So this file has the log's entries.
+//! The checkpoints of a log directory identify a log by its topic's name, which a new topic may
+//! take. So this file holds the checkpoint entries of the kept log.
 
 use alloc::format;
 use alloc::string::String;
@@ -9,7 +10,7 @@ use flowstone_types::Offset;
 /// The file's first line. Each field follows on a line of its own.
 const VERSION: i64 = 0;
 
-/// What is known of a kept log.
+/// The stored state of a kept log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeptLog {
     /// The first offset that may be read.
@@ -20,7 +21,8 @@ pub struct KeptLog {
     pub recovery_point: Offset,
     /// The size of its segments.
     pub bytes: u64,
-    /// Whether it has all records that counted as replicated. After a crash, records that were not flushed may be missing.
+    /// Whether the log has all records that counted as replicated. After a crash, records that were
+    /// not flushed may be missing.
     pub is_whole: bool,
 }
 
@@ -32,7 +34,7 @@ impl KeptLog {
         format!("{VERSION}\n{start}\n{high_watermark}\n{recovery_point}\n{bytes}\n{is_whole}\n")
     }
 
-    /// `None` if the text is damaged, or of another version.
+    /// `None` if the text is damaged, or has another version.
     pub fn decode(text: &str) -> Option<Self> {
         let mut lines = text.strip_suffix('\n')?.lines();
         let mut number = || lines.next()?.parse::<i64>().ok().filter(|number| *number >= 0);

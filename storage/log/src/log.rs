@@ -1,8 +1,8 @@
-//! One log as a whole: where a batch goes, when a segment ends, what may be forgotten.
+//! One log as a whole: where a batch goes, when a segment rolls, and which segments may be deleted.
 //!
-//! Pure: the shell keeps the bytes and the files, and does what is returned here. Invariants: base
-//! offsets grow from segment to segment; `log_start <= log_end`, unless an emptied log starts inside
-//! its next batch; a segment is only given up when all of it is below what the caller says is durable.
+//! Pure: the shell keeps the bytes and the files, and acts on the results. Invariants: Base offsets
+//! grow from segment to segment. `log_start <= log_end`, unless an emptied log starts inside its
+//! next batch. A segment is deleted only when all of it is below the caller's durable offset.
 
 mod compacted;
 mod copied;
@@ -33,11 +33,14 @@ pub use copied::{NotCopied, Segments};
 pub use mirrored::NotMirrored;
 pub use tiered::RemotePart;
 
-/// A segment ends up to one in this many bytes before `segment.bytes`, so that evenly loaded partitions do not roll together.
+/// A segment rolls early by up to `segment.bytes` divided by this number, so that evenly loaded
+/// partitions do not roll together.
 const JITTER_SHARE: u64 = 8;
-/// Segments up to this size have no such jitter. It is the least `segment.bytes` of Apache Kafka.
+/// Segments up to this size have no such jitter. This is the smallest `segment.bytes` of Apache
+/// Kafka.
 const EXACT_BYTES_MAX: u64 = 1 << 20;
-/// A segment ends up to a thousandth of `segment.ms` early, in whole seconds, and at most so many.
+/// A segment rolls early by up to a thousandth of `segment.ms`, in whole seconds, and by at most
+/// this many seconds.
 const JITTER_SECONDS_MAX: i64 = 60;
 
 /// One partition's log.
@@ -47,26 +50,29 @@ pub struct Log {
     sealed: Vec<Segment>,
     active: Active,
     start: Offset,
-    /// Records from `start` to here are only in tiered storage. Without any, it is not above `start`.
+    /// Records from `start` to this offset are only in tiered storage. If there are no such
+    /// records, this offset is not above `start`.
     local: Offset,
     end: Offset,
-    /// In log order. It has at most one entry for each marker that is not committed or not written.
+    /// The markers, in log order. There is at most one entry for each marker that is not committed
+    /// or not written.
     ended: VecDeque<markers::Ended>,
-    /// Below this offset, `ended` may lack commit markers: they were there when the log was opened.
+    /// Below this offset, `ended` may lack commit markers, because they were written before the log
+    /// was opened.
     unlisted_below: Offset,
-    /// A leader lacked the open transactions whose records are all below this offset.
+    /// A leader did not know the open transactions whose records are all below this offset.
     lacked_below: Offset,
-    /// Which leader epoch began where.
+    /// The start offset of each leader epoch.
     pub epochs: Epochs,
-    /// What idempotent producers wrote.
+    /// The state of the idempotent producers.
     pub producers: ProducerState,
 }
 
-/// What recovery (or nothing, for a new log) found.
+/// The state of a log after recovery, or of a new log.
 pub struct Opened {
     /// Sealed segments, by base offset.
     pub sealed: Vec<Segment>,
-    /// The last segment, which goes on.
+    /// The last segment, which takes the next appends.
     pub active: Active,
     /// The first offset that may be read.
     pub start: Offset,
@@ -107,18 +113,18 @@ pub struct Placed {
     pub last_offset: Offset,
     /// Position in the segment that is active now.
     pub position: u64,
-    /// The segment that ended before it, to be stored.
+    /// The segment that was rolled before the batch. The caller must store it.
     pub sealed: Option<Box<Sealed>>,
 }
 
 /// A batch that was appended before, by the same producer with the same sequence numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Duplicate {
-    /// The first offset it got then.
+    /// The first offset of the original batch.
     pub base_offset: Offset,
-    /// The last offset it got then.
+    /// The last offset of the original batch.
     pub last_offset: Offset,
-    /// Its largest timestamp then.
+    /// The largest timestamp of the original batch.
     pub timestamp: Timestamp,
 }
 
@@ -133,22 +139,22 @@ impl Duplicate {
     }
 }
 
-/// What became of an append.
+/// The result of an append.
 #[derive(Debug)]
 pub enum Appended {
-    /// It has its place now.
+    /// The batch was appended.
     Placed(Placed),
-    /// It has had its place before; nothing is to be written.
+    /// The batch was appended before, so nothing must be written.
     Duplicate(Duplicate),
 }
 
 /// Why a batch is not appended.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refused {
-    /// The rules of idempotent producers.
+    /// The batch breaks a rule of idempotent producers.
     #[error(transparent)]
     Producer(#[from] ProducerError),
-    /// It was sent in a leader epoch that has passed.
+    /// The batch was sent in an old leader epoch.
     #[error("leader epoch {got} is older than the log's latest epoch {latest}")]
     Epoch {
         /// The epoch of the append.
@@ -158,22 +164,22 @@ pub enum Refused {
     },
 }
 
-/// A segment that ended, and all that is to be stored of it.
+/// A segment that was rolled, with everything that must be stored for it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sealed {
-    /// Its description; `bytes` is what its file is to be cut to.
+    /// The segment's description. Its file must be cut to `bytes`.
     pub segment: Segment,
     /// Its offset index.
     pub index: OffsetIndex,
     /// Its time index.
     pub times: TimeIndex,
-    /// Transactions that were aborted in it: without entries, no file.
+    /// The transactions that were aborted in the segment. An empty index gets no file.
     pub aborted: TransactionIndex,
-    /// Base of the segment after it, to which the producer snapshot belongs.
+    /// The base offset of the next segment. The producer snapshot belongs to this offset.
     pub next: Offset,
     /// The producer snapshot at `next`.
     pub snapshot: Vec<u8>,
-    /// The leader epoch checkpoint, where it changed.
+    /// The leader epoch checkpoint, if it changed.
     pub epochs: Option<String>,
 }
 
@@ -184,16 +190,17 @@ impl Sealed {
     }
 }
 
-/// What retention wants next.
+/// The next step of retention.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Expired {
-    /// Nothing is too old or too much.
+    /// No segment has expired.
     Nothing,
-    /// To judge the segment at this base, its time index must be looked at: see [`Log::dated`].
+    /// Retention needs the largest timestamp of the segment at this base offset. Read its time
+    /// index, and call [`Log::dated`].
     Undated(Offset),
-    /// All of the active segment is: it must end first, see [`Log::roll`].
+    /// The whole active segment has expired. It must be rolled first: see [`Log::roll`].
     Active,
-    /// So many segments, the oldest ones: see [`Log::forget`].
+    /// This many of the oldest segments have expired: see [`Log::forget`].
     Oldest(usize),
 }
 
@@ -202,14 +209,14 @@ pub enum Expired {
 pub struct Located {
     /// The segment.
     pub base: Offset,
-    /// Bytes of batches in it, those not yet written included.
+    /// Bytes of batches in it, including those that are not written yet.
     pub bytes: u64,
     /// Base of the segment after it; `None` for the active one.
     pub next: Option<Offset>,
 }
 
 impl Log {
-    /// A log as found. `jitter_seed` spreads the rolls of logs.
+    /// Creates a log from its opened state. `jitter_seed` keeps logs from rolling together.
     pub fn new(config: Arc<LogConfig>, jitter_seed: u64, opened: Opened) -> Self {
         let Opened { sealed, active, start, local_start, end, epochs, producers, undecided } =
             opened;
@@ -234,12 +241,12 @@ impl Log {
         }
     }
 
-    /// The configs in force.
+    /// The current configs.
     pub fn config(&self) -> &Arc<LogConfig> {
         &self.config
     }
 
-    /// Puts other configs in force.
+    /// Applies new configs.
     pub fn reconfigure(&mut self, config: Arc<LogConfig>) {
         self.config = config;
     }
@@ -259,12 +266,12 @@ impl Log {
         &self.active
     }
 
-    /// Lets some memory of the active segment's indexes go: see [`Active::thin_indexes`].
+    /// Frees some memory of the active segment's indexes: see [`Active::thin_indexes`].
     pub fn thin_indexes(&mut self) {
         self.active.thin_indexes();
     }
 
-    /// The segments that are not, by base offset.
+    /// The sealed segments, by base offset.
     pub fn sealed(&self) -> &[Segment] {
         &self.sealed
     }
@@ -274,15 +281,17 @@ impl Log {
         self.sealed.iter().map(|segment| segment.bytes).sum::<u64>() + self.active.bytes
     }
 
-    /// This node leads from here on: `epoch` begins at the log's end, though no batch is in it yet
-    /// (Kafka's `maybeAssignEpochStartOffset`). Nothing where it is known.
+    /// Notes that this node becomes the leader. `epoch` begins at the log's end, although it has no
+    /// batch yet (Kafka's `maybeAssignEpochStartOffset`). Does nothing if the epoch is already
+    /// known.
     pub fn lead(&mut self, epoch: LeaderEpoch) {
         if self.epochs.latest().is_none_or(|latest| latest < epoch) {
             self.epochs.assign(epoch, self.end);
         }
     }
 
-    /// Gives a checked batch its place. The caller stamps and writes it there.
+    /// Assigns offsets and a position to a checked batch. The caller stamps the batch and writes it
+    /// there.
     pub fn append(
         &mut self,
         header: &BatchHeader,
@@ -302,7 +311,8 @@ impl Log {
         Ok(Appended::Placed(placed))
     }
 
-    /// Notes that the leader has refused a batch for the moment. No later batch of its producer is appended before it.
+    /// Notes that the leader has temporarily refused a batch. No later batch of its producer is
+    /// appended before this batch.
     pub fn note_refusal(&mut self, header: &BatchHeader, epoch: LeaderEpoch) {
         self.producers.note_refusal(header, epoch);
     }
@@ -314,8 +324,8 @@ impl Log {
         }
     }
 
-    /// Puts a batch at the log's end. Its producer is told afterwards: the snapshot of a segment that ends here must not
-    /// know the batch.
+    /// Puts a batch at the log's end. The caller updates the producer state afterwards, because the
+    /// snapshot of a segment that rolls here must not include the batch.
     fn place(&mut self, header: &BatchHeader, now: Timestamp) -> Placed {
         let base_offset = header.base_offset;
         let last_offset = header.last_offset();
@@ -334,7 +344,7 @@ impl Log {
         self.end = header.last_offset().plus(1);
     }
 
-    /// Where a batch is, if [`Log::append`] would take it for a retry.
+    /// The offsets of the original batch, if [`Log::append`] would treat this batch as a retry.
     pub fn find(&self, header: &BatchHeader, origin: Origin) -> Option<Duplicate> {
         self.producers.check(header, origin, self.end).ok().and_then(Duplicate::of)
     }
@@ -364,8 +374,8 @@ impl Log {
         Sealed { segment, index, times, aborted, next, snapshot, epochs }
     }
 
-    /// Whether a segment of this age ends. The segment ends before `segment.ms` by its share of
-    /// `segment.jitter.ms`, or of the least jitter.
+    /// Whether a segment of this age must roll. It rolls before `segment.ms` by a random part of
+    /// `segment.jitter.ms`, or of the minimum jitter if that is larger.
     fn is_old(&self, age_ms: i64) -> bool {
         let LogConfig { segment_ms, segment_jitter_ms, .. } = *self.config;
         let least_ms = (segment_ms / 1_000_000).min(JITTER_SECONDS_MAX) * 1_000;
@@ -386,14 +396,16 @@ impl Log {
 
     /// A number that differs from segment to segment.
     const fn jitter(&self) -> u64 {
-        // splitmix64's finish: neighbours differ in all bits.
+        // This is the finalizer of splitmix64. It spreads a small change of the input over all
+        // bits.
         let mut bits = self.jitter_seed ^ self.active.base.0 as u64;
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         bits ^ (bits >> 31)
     }
 
-    /// The segment in which to look for `offset`; the first one for what is before it.
+    /// The segment in which to look for `offset`. For an offset before all segments, this is the
+    /// first segment.
     pub fn locate(&self, offset: Offset) -> Located {
         if offset >= self.active.base {
             return Located { base: self.active.base, bytes: self.active.bytes, next: None };
@@ -407,15 +419,15 @@ impl Log {
         Located { base: segment.base, bytes: segment.bytes, next: Some(next) }
     }
 
-    /// The segments that may hold aborted transactions with records from `offset` on: of the sealed ones, those that
-    /// have some.
+    /// The sealed segments that may list aborted transactions with records from `offset` on.
     pub fn with_aborted(&self, offset: Offset) -> impl Iterator<Item = &Segment> {
         let holding = self.locate(offset).base;
         let from = self.sealed.partition_point(|segment| segment.base < holding);
         self.sealed[from..].iter().filter(|segment| segment.has_aborted)
     }
 
-    /// Raises the log's start (DeleteRecords), to `durable` at most; returns where it is now.
+    /// Raises the log start offset (DeleteRecords), at most to `durable`. Returns the new log start
+    /// offset.
     pub fn advance_start(&mut self, to: Offset, durable: Offset) -> Offset {
         self.start = self.start.max(to.min(durable).min(self.end));
         self.epochs.truncate_from_start(self.start);
@@ -423,11 +435,12 @@ impl Log {
         self.start
     }
 
-    /// What may go, by log start, then by size, then by age; only from the front, and
-    /// only what is below `durable`. The active segment can go once it ended: [`Expired::Active`] asks for
-    /// that where `may_roll`.
+    /// Finds the expired segments: by the log start offset, then by size, then by age. Only the
+    /// oldest segments expire, and only below `durable`. The active segment must be rolled before
+    /// its deletion. If `may_roll` is set, [`Expired::Active`] asks for that roll.
     pub fn expired(&self, now: Timestamp, durable: Offset, may_roll: bool) -> Expired {
-        // Kafka keeps an active segment whose records are all deleted. But their deletion may be the remedy for a full disk.
+        // Kafka keeps an active segment whose records are all deleted. Flowstone deletes it,
+        // because the records may have been deleted to free a full disk.
         if may_roll && self.active.bytes > 0 && self.start >= self.end {
             return Expired::Active;
         }
@@ -475,14 +488,15 @@ impl Log {
         if count == 0 { Expired::Nothing } else { Expired::Oldest(count) }
     }
 
-    /// Tells what the time index of the segment at `base` ends with.
+    /// Notes the largest timestamp of the segment at `base`, from the last entry of its time index.
     pub fn dated(&mut self, base: Offset, largest: Option<crate::TimestampOffset>) {
         if let Ok(at) = self.sealed.binary_search_by_key(&base, |segment| segment.base) {
             self.sealed[at].largest = Some(largest);
         }
     }
 
-    /// Gives up the `count` oldest segments; the log starts behind them, unless they are all below the local start.
+    /// Removes the `count` oldest segments. The log start offset moves past them, unless they are
+    /// all below the local start.
     pub fn forget(&mut self, count: usize) -> Vec<Segment> {
         let gone: Vec<Segment> = self.sealed.drain(..count).collect();
         let first = self.sealed.first().map_or(self.active.base, |segment| segment.base);

@@ -22,8 +22,8 @@ pub enum FileKind {
 }
 
 impl FileKind {
-    /// Every kind, the batches last: whoever removes in this order never leaves batches behind
-    /// that look sealed.
+    /// All kinds, with the batches last. Removing files in this order never leaves batches that
+    /// look sealed.
     pub const ALL: [Self; 5] =
         [Self::OffsetIndex, Self::TimeIndex, Self::TransactionIndex, Self::Snapshot, Self::Log];
 
@@ -49,29 +49,32 @@ pub fn journal(number: u64) -> String {
     format!("{JOURNAL}{number:016x}")
 }
 
-/// Ends the name of a file that waits for its removal.
+/// The suffix of a file that will be removed.
 pub const DELETED: &str = ".deleted";
-/// Ends the name of an unfinished result of compaction.
+/// The suffix of a file that compaction is still writing.
 pub const CLEANED: &str = ".cleaned";
-/// Ends the name of a file that is written, and then takes the place of another one.
+/// The suffix of a file that replaces another file once it is written.
 pub const TEMPORARY: &str = ".tmp";
-/// Ends the name of a finished result of compaction that is not in its place yet.
+/// The suffix of a finished file of compaction that has not replaced the old files yet.
 pub const SWAP: &str = ".swap";
 /// The leader epochs of a log and where each began.
 pub const EPOCHS: &str = "leader-epoch-checkpoint";
 /// How far a log is compacted: see [`crate::compaction::Checkpoint`]. Kafka has no such file.
 pub const CLEANER_CHECKPOINT: &str = "flowstone-cleaner-checkpoint";
-/// In the directory of a compacted partition: which tombstones its log lacks. Apache Kafka and Flowstone 0.1.0 remove tombstones
-/// without updating it. The suffix makes them delete the file when they open the log, so it is never stale.
+/// In the directory of a compacted partition: records which tombstones were removed. Apache Kafka
+/// and Flowstone 0.1.0 remove tombstones without updating this file. The suffix makes them delete
+/// the file when they open the log, so it is never stale.
 pub const TOMBSTONE_STATE: &str = "flowstone-tombstone-state.deleted";
 /// In the directory of a partition whose segments may end before their flush: see [`crate::recovery::Plan::flushed_up_to`].
 /// The suffix makes Apache Kafka and earlier releases delete the file when they open the log, so it is never stale.
 pub const UNFLUSHED: &str = "flowstone-unflushed.deleted";
 /// Which records of a log are only in tiered storage: see [`crate::RemotePart`]. Kafka has no such file.
 pub const TIERED: &str = "flowstone-tiered";
-/// What the manifests of a log's remote segments say. It may be deleted. Kafka has no such file.
+/// A cache of the manifests of a log's remote segments. The file may be deleted. Kafka has no such
+/// file.
 pub const MANIFEST_CACHE: &str = "flowstone-remote";
-/// The largest timestamp of the records that a log has only in tiered storage. It may be deleted. Kafka has no such file.
+/// The largest timestamp of the records that a log has only in tiered storage. The file may be
+/// deleted. Kafka has no such file.
 pub const REMOTE_TIME: &str = "flowstone-remote-time";
 /// The topic id of a log.
 pub const PARTITION_METADATA: &str = "partition.metadata";
@@ -85,11 +88,12 @@ pub const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
 pub const LOG_STARTS: &str = "log-start-offset-checkpoint";
 /// Per partition: the high watermark.
 pub const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
-/// Present where a write or flush of this log failed: its newest records may not be on the disk, even if a later flush
-/// succeeded. Kafka has no such file.
+/// Present if a write or a flush of this log has failed. The log's newest records may not be on the
+/// disk, even if a later flush succeeded. Kafka has no such file.
 pub const DISTRUSTED: &str = "flowstone-distrusted";
-/// An operator creates it to accept a loss: in a partition's directory, to truncate a damaged log; in a log directory, to
-/// start with a damaged journal. Kafka has no such file.
+/// An operator creates this file to accept a loss. In a partition's directory, it allows truncating
+/// a damaged log. In a log directory, it allows starting with a damaged journal. Kafka has no such
+/// file.
 pub const CUT_ALLOWED: &str = "flowstone-cut-allowed";
 /// Shows after a crash which replicas of the broker were flushed. Kafka has no such file.
 pub const FLUSHED: &str = "flowstone-flushed";
@@ -101,17 +105,20 @@ pub const KEPT: &str = "flowstone-kept";
 pub const LOCK: &str = ".lock";
 /// Holds disk space in a log directory for the steps that free a full disk. Kafka has no such file.
 pub const RESERVE: &str = "flowstone-reserve";
-/// Begins the name of a journal's file (our own: see [`crate::journal`]); a number follows.
+/// The prefix of a journal's file, followed by a number. The journal is Flowstone's own: see
+/// [`crate::journal`].
 pub const JOURNAL: &str = "flowstone-journal-";
-/// An empty directory in each log directory that has a journal. Apache Kafka refuses to start beside it, and prints its name.
+/// An empty directory in each log directory that has a journal. Apache Kafka refuses to start if
+/// this directory exists, and prints its name.
 /// The name has a version, because 0.5.0 does not remove the directory.
 pub const JOURNAL_MARKER: &str =
     "flowstone-has-a-journal-so-start-and-stop-flowstone-0.6-or-later-before-kafka";
-/// Ends the name of a partition directory that waits for its removal.
+/// The suffix of a partition directory that will be removed.
 pub const DELETE_DIR: &str = "-delete";
-/// Ends the name of the copy of a partition directory that moves to another log directory (KIP-113).
+/// The suffix of a future replica's directory, which is the copy during a move to another log
+/// directory (KIP-113).
 pub const FUTURE_DIR: &str = "-future";
-/// Ends the name of a partition directory that belongs to no topic we know.
+/// The suffix of a partition directory that belongs to no known topic.
 pub const STRAY_DIR: &str = "-stray";
 
 /// What a file of a partition directory is.
@@ -119,15 +126,16 @@ pub const STRAY_DIR: &str = "-stray";
 pub enum Named {
     /// A file of the segment (or the snapshot) at this offset.
     Segment(Offset, FileKind),
-    /// A file that waits for its removal, or an unfinished temporary one.
+    /// A file that is marked for removal, or an unfinished temporary file.
     Leftover,
-    /// A result of compaction that waits for its place.
+    /// A finished file of compaction that has not replaced the old files yet.
     Swap,
-    /// Something that is not ours to touch.
+    /// A file that recovery must leave alone.
     Other,
 }
 
-/// Reads a file name. KRaft's snapshots (`.checkpoint`) belong to the quorum: not ours.
+/// Classifies a file name. KRaft's snapshots (`.checkpoint`) belong to the quorum, so they are
+/// `Other`.
 pub fn classify(name: &str) -> Named {
     if name.contains(".checkpoint") || matches!(name, TOMBSTONE_STATE | UNFLUSHED) {
         return Named::Other;
@@ -161,7 +169,8 @@ pub fn partition_dir(topic: &str, partition: i32) -> String {
     format!("{topic}-{partition}")
 }
 
-/// Topic and partition of a directory's name; `None` for a name that is no partition's.
+/// The topic and the partition in a directory's name. `None` if it is not the name of a partition
+/// directory.
 pub fn parse_partition_dir(name: &str) -> Option<(&str, i32)> {
     let (topic, partition) = name.rsplit_once('-')?;
     let index: i32 = partition.parse().ok()?;
@@ -170,25 +179,27 @@ pub fn parse_partition_dir(name: &str) -> Option<(&str, i32)> {
         .then_some((topic, index))
 }
 
-/// Longest name a file may have on every file system we run on.
+/// The longest file name that all supported file systems allow.
 const FILE_NAME_BYTES_MAX: usize = 255;
 
-/// Name under which a partition's directory waits for its removal (`suffix` is [`DELETE_DIR`] or
-/// [`STRAY_DIR`]); the topic's part is cut where the whole would be too long, as Kafka cuts it.
+/// The name of a partition's directory that is marked for removal, or as stray. `suffix` is
+/// [`DELETE_DIR`] or [`STRAY_DIR`]. As in Kafka, the topic's name is shortened if the whole name
+/// would be too long.
 pub fn retired_dir(topic: &str, partition: i32, unique: u128, suffix: &str) -> String {
     let tail = format!("-{partition}.{unique:032x}{suffix}");
     let keep = topic.len().min(FILE_NAME_BYTES_MAX - tail.len());
     format!("{}{tail}", &topic[..keep])
 }
 
-/// Whether a directory's name says that it only waits for its removal.
+/// Whether the name marks a directory for removal.
 pub fn is_retired_dir(name: &str) -> bool {
     name.ends_with(DELETE_DIR)
         && name.len() > 33 + DELETE_DIR.len()
         && name.as_bytes()[name.len() - 33 - DELETE_DIR.len()] == b'.'
 }
 
-/// Name of the directory of a log that is kept for an undelete. Without the file [`KEPT`], it only waits for its removal.
+/// Name of the directory of a log that is kept for an undelete. Without the file [`KEPT`], the
+/// directory is just marked for removal.
 pub fn kept_dir(topic: &str, id: flowstone_types::PartitionId) -> String {
     retired_dir(topic, id.index, id.topic.0, DELETE_DIR)
 }
@@ -200,13 +211,14 @@ pub fn parse_kept_dir(name: &str) -> Option<flowstone_types::PartitionId> {
     Some(flowstone_types::PartitionId { topic, index: parse_partition_dir(partition)?.1 })
 }
 
-/// Name of the copy of a partition's directory that moves. `None` where it would be too long: Kafka does not cut it.
+/// The name of a future replica's directory. `None` if the name would be too long, because Kafka
+/// does not shorten it.
 pub fn future_dir(topic: &str, partition: i32, unique: u128) -> Option<String> {
     let name = format!("{topic}-{partition}.{unique:032x}{FUTURE_DIR}");
     (name.len() <= FILE_NAME_BYTES_MAX).then_some(name)
 }
 
-/// Topic and partition of such a copy; `None` for any other name.
+/// The topic and the partition of a future replica's directory. `None` for any other name.
 pub fn parse_future_dir(name: &str) -> Option<(&str, i32)> {
     let (partition, _) = name.strip_suffix(FUTURE_DIR)?.rsplit_once('.')?;
     parse_partition_dir(partition)

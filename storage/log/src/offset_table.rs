@@ -10,7 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use flowstone_types::Offset;
 
-/// The partitions of a topic whose indexes differ only in so many low bits are one block.
+/// The partitions of a topic whose indexes differ only in this many low bits are one block.
 const BLOCK_BITS: u32 = 8;
 
 /// One offset for each partition of a log directory.
@@ -26,7 +26,7 @@ struct Block {
     number: i32,
     /// By index.
     offsets: Vec<(i32, Offset)>,
-    /// Their lines. Empty after a change.
+    /// The formatted lines of these offsets. Empty after a change.
     text: String,
 }
 

@@ -2,8 +2,8 @@
 //!
 //! Without overlap, a batch waits for the running write and then for its own. On a fast drive this
 //! wait is short, and makes the groups larger. A drive that serves one request at a time, or is at
-//! its quota, would only queue the writes. So writes overlap while the drive is slow, and while a
-//! write beside others takes less than those two waits.
+//! its quota, would only queue the writes. So writes overlap while the drive is slow, and an
+//! overlapping write takes less time than two writes in sequence.
 //!
 //! A busy shard notices the end of a write late, so a fast drive can have a slow average. A slow
 //! drive has no fast writes at all. So a single fast write pauses the overlap.
@@ -15,8 +15,8 @@ pub const GROUPS_MAX: usize = 4;
 /// The nanoseconds that one byte takes at 500 MB/s. This part of a write's time does not count as
 /// latency.
 const BYTE_NANOS: u64 = 2;
-/// How many writes go without overlap after a fast write, or after overlapping was too slow. Then
-/// it is tried again. The pause grows while these trials fail.
+/// How many writes go without overlap after a fast write, or after overlapping was too slow. Then a
+/// *trial* tests overlapping again. The pause grows while the trials fail.
 const PAUSE_WRITES_MIN: u32 = 32;
 const PAUSE_WRITES_MAX: u32 = 8_192;
 /// A trial has succeeded after this many overlapping writes.
@@ -30,7 +30,7 @@ pub struct Overlap {
     alone_nanos: u64,
     /// That average without the transfer time of the writes' bytes.
     latency_nanos: u64,
-    /// The average time of a write that began beside others.
+    /// The average time of a write that began while others were in flight.
     beside_nanos: u64,
     overlapped_writes: u32,
     paused_writes: u32,

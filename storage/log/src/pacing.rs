@@ -1,11 +1,11 @@
-//! Decides how much other work a drive gets, from the delay that its commits suffer.
+//! Decides how much other work a drive gets, from the delay of its commits.
 //!
 //! A limit on the bytes in flight (`scheduling.rs`) is enough for a drive that serves requests in parallel. Other drives serve
 //! one request at a time, or stall once a quota is used up. Their commits stay fast only if the drive is idle most of the time,
 //! so other work pauses. Where reads delay no commit, their limit rises (`read_limit.rs`).
 //!
-//! Invariant: each kind of work moves twice the bytes of the commits without a pause. So pauses never keep followers, consumers
-//! or retention from catching up with producers.
+//! Invariant: each kind of work may transfer twice as many bytes as the commits before it pauses.
+//! So pauses never keep followers, consumers or retention from catching up with producers.
 
 #[cfg(test)]
 mod drive_model;
@@ -19,7 +19,8 @@ use read_limit::{Commit, ReadLimit};
 
 /// A commit is delayed if it takes twice the usual time, and at least this long.
 const DELAYED_MIN: Duration = Duration::from_micros(500);
-/// After a delayed commit, other work pauses for so many commits. So it always pauses if it would raise the p99.
+/// After a delayed commit, other work is paced for this many commits. So work that would raise the
+/// p99 is always paced.
 const PACED_COMMITS: u64 = 500;
 const PACED_COMMITS_MAX: u64 = 10_000;
 /// A pause is this many times as long as the request before it.
@@ -45,7 +46,8 @@ pub enum Work {
 pub struct Pacer {
     /// The average time of a commit without other work.
     usual: Duration,
-    /// Until there was such a commit, `usual` is the time of the first one.
+    /// Whether a commit without other work was measured. Until then, `usual` is the time of the
+    /// first commit.
     is_usual_known: bool,
     reads: ReadLimit,
     /// When the last read ended.
@@ -70,7 +72,8 @@ impl Pacer {
         let delayed = (self.usual * 2).max(DELAYED_MIN);
         self.paced_commits = self.paced_commits.saturating_sub(1);
         let commit = Commit { began, ended: now, is_beside_reads: self.read_at >= began };
-        // A raised limit is the first suspect. Pauses are for a drive that cannot take the lowest one.
+        // A delay is first blamed on a raised read limit. Pauses are for a drive that cannot handle
+        // even the lowest limit.
         let is_limit_suspect = commit.is_beside_reads && self.reads.was_raised_at(began);
         let usual = self.is_usual_known.then_some(self.usual);
         self.reads.committed(commit, usual, self.paced_commits == 0);

@@ -1,8 +1,9 @@
 //! What a partition remembers of its idempotent producers, so that a retry is stored once (KIP-98).
 //!
-//! Separate because appends, recovery and DescribeProducers all ask it. Pure: time arrives as a
-//! value. Invariant: the state is a function of the batches applied, in log order; a batch that
-//! `check` lets pass is applied before the next is checked. Rules as Kafka's ProducerAppendInfo.
+//! This module is separate because appends, recovery and DescribeProducers all use it. Pure: time
+//! arrives as a value. Invariant: the state is a function of the applied batches, in log order. A
+//! batch that passes `check` is applied before the next batch is checked. The rules are those of
+//! Kafka's ProducerAppendInfo.
 
 mod last;
 mod refusals;
@@ -26,36 +27,38 @@ pub use last::LastBatches;
 pub use snapshot::SnapshotError;
 pub use verification::{Ticket, TransactionalWrite};
 
-/// Batches remembered of each producer: a client has at most this many in flight
-/// (`max.in.flight.requests.per.connection` <= 5 with idempotence).
+/// The number of batches that are remembered for each producer. A client has at most this many in
+/// flight (`max.in.flight.requests.per.connection` <= 5 with idempotence).
 pub const CACHED_BATCHES: usize = 5;
 
 /// About how much memory one remembered producer takes.
 pub const PRODUCER_BYTES: usize = 300;
 
-/// Producers of one partition. It bounds a recovery, which reads a whole segment at once. The node's memory
-/// limits an open log, through [`ProducerState::forget_through`].
+/// The most producers of one partition. This limit bounds the memory of a recovery, which reads a
+/// whole segment at once. For an open log, the node's memory sets the limit, through
+/// [`ProducerState::forget_through`].
 pub const PRODUCERS_MAX: usize = 1_000_000;
 
-/// Open transactions per partition: 3 MiB. Above it, a new transaction is refused until one has ended.
+/// The most open transactions of one partition, which take 3 MiB. At the limit, a new transaction
+/// is refused until another one has ended.
 pub const OPEN_TRANSACTIONS_MAX: usize = 10_000;
 
-/// How many are forgotten at once, so that the search for the oldest is paid once for many.
+/// This many producers are forgotten at once, so that the search for the oldest ones runs rarely.
 const FORGOTTEN_AT_ONCE: usize = PRODUCERS_MAX / 16;
 
-/// When a producer last wrote, and its id. The least of them belongs to the producer that is forgotten first.
+/// When a producer last wrote, and its id. The producer with the smallest value is forgotten first.
 pub type LastWrite = (Timestamp, ProducerId);
 
 /// All producers of one partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProducerState {
     producers: BTreeMap<i64, Producer>,
-    /// The open transactions, by their first offset: that, and the producer's id.
+    /// The first offset and the producer id of each open transaction.
     open: BTreeSet<(Offset, i64)>,
     /// By producer id and epoch.
     verifications: BTreeMap<(i64, i16), verification::Verification>,
     refusals: refusals::Refusals,
-    loaded_at: Offset, // Of the snapshot this began with: what was before it is not known.
+    loaded_at: Offset, // The offset of the loaded snapshot. Earlier states are unknown.
     /// The topic replaces a deleted one of the same name, and nobody has written to this log yet.
     follows_deleted_topic: bool,
 }
@@ -66,12 +69,12 @@ struct Producer {
     epoch: i16,
     /// Greatest timestamp of the last batch, for the snapshot and DescribeProducers.
     last_timestamp: Timestamp,
-    /// When we last appended for it. Kafka expires by `last_timestamp`, which forgets a producer
-    /// of old records while it writes.
+    /// When a batch of this producer was last appended. Kafka expires producers by
+    /// `last_timestamp`, so it forgets an active producer whose records have old timestamps.
     last_seen: Timestamp,
     batches: VecDeque<CachedBatch>, // At most CACHED_BATCHES, all of `epoch`.
     coordinator_epoch: i32,
-    transaction: Option<Offset>, // First offset of the open one.
+    transaction: Option<Offset>, // The first offset of the open transaction.
     last_marker: Option<(Offset, Timestamp)>,
 }
 
@@ -79,7 +82,7 @@ struct Producer {
 struct CachedBatch {
     last_sequence: i32,
     last_offset: Offset,
-    offset_delta: i32, // Last offset less first, and so for sequences.
+    offset_delta: i32, // The last offset minus the first. Sequences have the same delta.
     timestamp: Timestamp,
 }
 
@@ -92,9 +95,9 @@ impl CachedBatch {
 /// What to do with a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// Append it, then tell [`ProducerState::apply`].
+    /// Append the batch, then call [`ProducerState::apply`].
     Append,
-    /// It is in the log already: answer with these, without an error.
+    /// The batch is already in the log. Respond with these values, and without an error.
     Duplicate {
         /// Offset of its first record.
         base_offset: Offset,
@@ -115,18 +118,18 @@ pub enum ProducerError {
         producer: i64,
         /// The batch's epoch.
         epoch: i16,
-        /// The newest that wrote.
+        /// The newest epoch that has written.
         current: i16,
     },
-    /// OUT_OF_ORDER_SEQUENCE_NUMBER: batches before this one are missing, or it is an old one that
-    /// is not remembered any more.
+    /// OUT_OF_ORDER_SEQUENCE_NUMBER: batches before this one are missing, or this is an old batch
+    /// that is no longer remembered.
     #[error("producer {producer} sends sequence {sequence}, its next is {expected}")]
     OutOfOrder {
         /// The producer id.
         producer: i64,
         /// The batch's base sequence.
         sequence: i32,
-        /// What it should be.
+        /// The expected base sequence.
         expected: i32,
     },
     /// INVALID_TXN_STATE: the batch is part of no transaction that this partition knows.
@@ -155,7 +158,7 @@ pub enum ProducerError {
         producer: i64,
         /// The marker's coordinator epoch.
         epoch: i32,
-        /// The newest that wrote.
+        /// The newest coordinator epoch that has written.
         current: i32,
     },
 }
@@ -194,26 +197,27 @@ pub struct ActiveProducer {
     pub last_sequence: i32,
     /// Greatest timestamp of its last batch.
     pub last_timestamp: Timestamp,
-    /// Epoch of the coordinator that last ended a transaction of it; -1 if none has.
+    /// The epoch of the coordinator that last ended one of its transactions, or -1.
     pub coordinator_epoch: i32,
     /// First offset of its open transaction.
     pub transaction_start: Option<Offset>,
 }
 
 impl ProducerState {
-    /// Knows nobody.
+    /// A state without producers.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The log is new, and its topic replaces a deleted one of the same name: producers may continue their sequence
-    /// numbers. Who wrote to the deleted one is not known here if another broker led it.
+    /// Notes that the log is new, and that its topic replaces a deleted topic of the same name.
+    /// Producers may then continue their sequence numbers. The producers of the deleted topic are
+    /// unknown here if another broker led it.
     pub fn follow_deleted_topic(&mut self) {
         self.follows_deleted_topic = true;
     }
 
-    /// Whether a batch may be appended to the log, which ends at `end`. `header` is that of a batch
-    /// which `flowstone_batch::check` let pass; its base offset is not looked at.
+    /// Whether a batch may be appended to the log, which ends at `end`. The batch must have passed
+    /// `flowstone_batch::check`. Its base offset is ignored.
     pub fn check(
         &self,
         header: &BatchHeader,
@@ -246,10 +250,11 @@ impl ProducerState {
             return Err(ProducerError::OutOfOrder { producer: id, sequence, expected });
         }
         match (origin, known) {
-            // A coordinator numbers nothing. A producer that is not known may have been forgotten
-            // (expired, or its records deleted): any sequence is its next (KAFKA-7190, KIP-360).
-            // But a log that never held a record has nobody forgotten: what does not begin at 0 has
-            // overtaken the producer's first batch, which would be refused for ever (KAFKA-15591).
+            // A coordinator uses no sequence numbers. An unknown producer may have been forgotten,
+            // because it expired or its records were deleted. So it may continue at any sequence
+            // (KAFKA-7190, KIP-360). But a log that never held a record has forgotten no producer.
+            // There, a batch with a sequence other than 0 has overtaken the producer's first batch,
+            // which would then be refused forever (KAFKA-15591).
             (Origin::Client, None)
                 if end == Offset::ZERO
                     && header.base_sequence != 0
@@ -285,7 +290,9 @@ impl ProducerState {
         let epoch = marker.epoch;
         self.check_epoch(producer, epoch)?;
         let Some(known) = self.producers.get(&producer) else { return Ok(()) };
-        // The open transaction began after this marker was first written. The last epoch cannot be bumped.
+        // A marker that bumps the epoch is late if the producer already has that epoch: the open
+        // transaction began after the marker was first written. The highest epoch is exempt,
+        // because it cannot be bumped.
         let is_late = marker.bumps_epoch && epoch == known.epoch && epoch < i16::MAX;
         if is_late && known.transaction.is_some() {
             return Err(ProducerError::Fenced { producer, epoch, current: known.epoch });
@@ -298,13 +305,13 @@ impl ProducerState {
         Ok(())
     }
 
-    /// Notes a data batch that was appended at `base_offset`, or found there at recovery. Control
-    /// batches are `end_transaction`'s.
+    /// Notes a data batch that was appended at `base_offset`, or found there at recovery.
+    /// `end_transaction` handles control batches.
     pub fn apply(&mut self, header: &BatchHeader, base_offset: Offset, now: Timestamp) {
         if !header.has_producer() || header.attributes.is_control() {
             return;
         }
-        self.follows_deleted_topic = false; // Only asked of an empty log.
+        self.follows_deleted_topic = false; // The flag matters only for an empty log.
         let producer = self.producer(header, now);
         producer.last_timestamp = header.max_timestamp;
         if producer.batches.len() == CACHED_BATCHES {
@@ -323,8 +330,9 @@ impl ProducerState {
         }
     }
 
-    /// The state without the batches from `end` on, whose markers have ended the transactions `ended`. A producer is left out if
-    /// none of its remembered batches is earlier and it had no open transaction.
+    /// The state as it was before the batches from `end` on. `ended` lists the transactions that
+    /// markers among those batches have ended. A producer is left out if it has no remembered batch
+    /// before `end` and had no open transaction.
     #[must_use]
     pub(crate) fn before(&self, end: Offset, ended: impl Iterator<Item = OpenTransaction>) -> Self {
         let mut state = self.clone();
@@ -344,8 +352,9 @@ impl ProducerState {
         state
     }
 
-    /// Notes a whole batch that was found in a log; returns the transaction that it aborts. The promotion of a mirror
-    /// topic forgets all producers, because this cluster gives the same ids to others.
+    /// Notes a whole batch that was found in a log. Returns the transaction that the batch aborts.
+    /// The promotion of a mirror topic forgets all producers, because this cluster gives the same
+    /// ids to other producers.
     pub fn replay(
         &mut self,
         header: &BatchHeader,
@@ -356,7 +365,7 @@ impl ProducerState {
             self.apply(header, header.base_offset, now);
             return None;
         }
-        // None are left in the batch where compaction took the whole transaction.
+        // The batch has no record if compaction has removed the whole transaction.
         let record = flowstone_batch::records(batch, &Limits::default()).ok()?.next()?.ok()?;
         let is_commit = match ControlType::of(&record).ok()?? {
             ControlType::Abort => false,
@@ -376,8 +385,8 @@ impl ProducerState {
         self.end_transaction(header, &marker, now)
     }
 
-    /// Notes a marker, whose batch has this header. Returns the transaction that it aborted, if that has records in this
-    /// partition.
+    /// Notes a marker, whose batch has this header. Returns the transaction that the marker
+    /// aborted, if that transaction has records in this partition.
     pub(crate) fn end_transaction(
         &mut self,
         header: &BatchHeader,
@@ -387,7 +396,8 @@ impl ProducerState {
         if !header.has_producer() {
             return None;
         }
-        // A bumped epoch is that of the next transaction, whose first batch may wait for this marker.
+        // A bumped epoch belongs to the next transaction, whose first batch may wait for this
+        // marker.
         let ended_epoch = marker.epoch.saturating_sub(marker.bumps_epoch.into());
         self.void_verifications(marker.producer.0, ended_epoch);
         let base_offset = header.base_offset;
@@ -442,7 +452,7 @@ impl ProducerState {
             && known.is_none_or(|producer| producer.transaction.is_none())
     }
 
-    /// Looks for the open transactions, where more changed than one.
+    /// Rebuilds the set of open transactions, after a change to several producers.
     fn find_open(&mut self) {
         let open = |(id, producer): (&i64, &Producer)| Some((producer.transaction?, *id));
         self.open = self.producers.iter().filter_map(open).collect();
@@ -471,12 +481,12 @@ impl ProducerState {
         producer
     }
 
-    /// How many may be forgotten: those without an open transaction.
+    /// The number of producers that may be forgotten, which are those without an open transaction.
     fn may_go(&self) -> usize {
         self.producers.len() - self.open.len()
     }
 
-    /// Forgets the longest silent of them.
+    /// Forgets the producers that have been idle for the longest time.
     fn forget_oldest(&mut self) {
         let mut by_age: Vec<LastWrite> = self.last_writes().collect();
         let forgotten = by_age.len() - PRODUCERS_MAX + FORGOTTEN_AT_ONCE;
@@ -500,8 +510,8 @@ impl ProducerState {
         forgotten
     }
 
-    /// Forgets who has been silent for `producer.id.expiration.ms`; returns how many.
-    /// A producer with an open transaction stays.
+    /// Forgets the producers that have been idle for `producer.id.expiration.ms`, and returns their
+    /// number. A producer with an open transaction stays.
     pub fn expire(&mut self, now: Timestamp, expiration_ms: i64) -> usize {
         self.verifications.retain(|_, found| now.0.saturating_sub(found.since.0) < expiration_ms);
         let before = self.producers.len();
@@ -512,9 +522,9 @@ impl ProducerState {
         before - self.producers.len()
     }
 
-    /// Takes back everything at and above `end`. False if that needs what is not remembered any
-    /// more: the state is then empty, to be built again from a snapshot at or below `end` and the
-    /// batches after it.
+    /// Undoes the batches at and above `end`. Returns false if that needs batches that are no
+    /// longer remembered. The state is then empty. The caller must rebuild it from a snapshot at or
+    /// below `end`, and the batches after that snapshot.
     #[must_use]
     pub fn truncate(&mut self, end: Offset) -> bool {
         let known = end >= self.loaded_at
@@ -527,7 +537,7 @@ impl ProducerState {
         known
     }
 
-    /// Everybody remembered, by id.
+    /// All remembered producers, by id.
     pub fn active(&self) -> impl Iterator<Item = ActiveProducer> {
         self.producers.iter().map(|(id, producer)| ActiveProducer {
             id: ProducerId(*id),
@@ -539,12 +549,12 @@ impl ProducerState {
         })
     }
 
-    /// How many are remembered.
+    /// The number of remembered producers.
     pub fn len(&self) -> usize {
         self.producers.len()
     }
 
-    /// Whether nobody is.
+    /// Whether no producer is remembered.
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()
     }
@@ -563,7 +573,8 @@ impl Producer {
         self.batches.back().map_or(NO_SEQUENCE, |batch| batch.last_sequence)
     }
 
-    /// 0 in a new epoch (KIP-360), and after the last one of 2^31.
+    /// The sequence of the next batch. It is 0 in a new epoch (KIP-360), and wraps to 0 after
+    /// `i32::MAX`.
     fn next_sequence(&self, epoch: i16) -> i32 {
         match self.last_sequence() {
             _ if epoch != self.epoch => 0,
@@ -572,13 +583,14 @@ impl Producer {
         }
     }
 
-    /// False if this needs what was before the batches remembered.
+    /// Undoes the batches at and above `end`. Returns false if that needs older batches than the
+    /// remembered ones.
     fn truncate(&mut self, end: Offset) -> bool {
         let before = self.batches.len();
         self.batches.retain(|batch| batch.last_offset < end);
         let untouched = self.batches.len() == before;
         if self.last_marker.is_some_and(|(marker, _)| marker >= end) {
-            return false; // It ended a transaction which is open again, and may have set the epoch.
+            return false; // The marker ended a transaction, and may have set the epoch.
         }
         if self.transaction.is_some_and(|first| first >= end) {
             self.transaction = None;

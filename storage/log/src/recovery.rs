@@ -3,9 +3,10 @@
 //! Pure: a listing comes in, a plan goes out. After a clean shutdown, a segment is trusted if its indexes are
 //! there. After a crash, only sealed segments that were stored are trusted. All others are read.
 //!
-//! The producer snapshot at a segment's end proves that it was stored: it is written last, and segments are stored in
-//! order. Index files prove nothing: a clean shutdown may have written them before the segment grew. The recovery
-//! point proves nothing either: it tells what was flushed, in segments or in the journal.
+//! The producer snapshot at a segment's end proves that the segment was stored, because the
+//! snapshot is written last, and segments are stored in order. Index files prove nothing: a clean
+//! shutdown may have written them before the segment grew. The recovery point proves nothing
+//! either: it only shows which batches were flushed, in segments or in the journal.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -38,7 +39,7 @@ pub struct PlannedSegment {
     pub file_bytes: u64,
     /// When it was last written.
     pub modified: Timestamp,
-    /// It has a transaction index that is not empty.
+    /// Whether the segment has a transaction index that is not empty.
     pub has_aborted: bool,
     /// Whether its batches must be read again, one by one.
     pub scan: bool,
@@ -47,7 +48,7 @@ pub struct PlannedSegment {
 /// What to do with a partition's directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
-    /// Files to remove first: leftovers, and files of segments that are no more.
+    /// Files to remove first: leftovers, and files of segments that no longer exist.
     pub remove: Vec<String>,
     /// The segments, by base offset.
     pub segments: Vec<PlannedSegment>,
@@ -55,10 +56,11 @@ pub struct Plan {
     pub snapshots: Vec<Offset>,
 }
 
-/// Decides from the files of a partition's directory. `clean`: the directory was shut down cleanly;
-/// `recovery_point`: everything below is known to be flushed; `start`: everything below was given up.
+/// Plans the recovery from the files of a partition's directory. `clean` says whether the directory
+/// was shut down cleanly. Everything below `recovery_point` is known to be flushed. Everything
+/// below `start` was deleted.
 ///
-/// Interrupted swaps of compaction must be finished before: see [`crate::compaction::swap`].
+/// Interrupted swaps of compaction must be finished first: see [`crate::compaction::swap`].
 ///
 /// A power cut can undo the removal of some files below `start` and not of others. Those files have gaps, so producer
 /// state cannot be read from them. They are not read, and retention removes them again.
@@ -125,14 +127,15 @@ pub fn plan(files: &[Found], clean: bool, recovery_point: Offset, start: Offset)
 }
 
 impl Plan {
-    /// For a log with the file [`crate::names::UNFLUSHED`], which has the offset `marked`: all segments that
-    /// end at or below the result were flushed. A gap before any later segment is a loss, and the log ends there.
-    /// Such a log gets a gap of its own only by compaction, which takes only stored segments.
+    /// For a log with the file [`crate::names::UNFLUSHED`], which holds the offset `marked`. All
+    /// segments that end at or below the result were flushed. A gap before any later segment means
+    /// lost records, and the log ends there. In such a log, only compaction makes a valid gap, and
+    /// compaction takes only stored segments.
     pub fn flushed_up_to(&self, marked: Offset, recovery_point: Offset) -> Offset {
         marked.max(recovery_point).max(self.snapshots.last().copied().unwrap_or(marked))
     }
 
-    /// Has every segment read again that has records from `start` on.
+    /// Marks each segment with records from `start` on for a scan.
     pub fn scan_all(&mut self, start: Offset) {
         let gone = self.segments.iter().skip(1).take_while(|next| next.base <= start).count();
         self.segments[gone..].iter_mut().for_each(|segment| segment.scan = true);
@@ -150,14 +153,15 @@ pub fn decode_unflushed(text: &[u8]) -> Option<Offset> {
     base.parse().ok().map(Offset)
 }
 
-/// The producer snapshot to start from, when batches are read again from `scan_from` on: the newest
-/// one that is not behind it. The segments between the two must be read as well.
+/// The producer snapshot to start from, when batches are read again from `scan_from` on. This is
+/// the newest snapshot at or below `scan_from`. The segments between the two offsets must be read
+/// too.
 pub fn snapshot_for(snapshots: &[Offset], scan_from: Offset) -> Option<Offset> {
     snapshots.iter().rev().find(|at| **at <= scan_from).copied()
 }
 
-/// Snapshots that no recovery will want: below all segments, or between two of them. The one at the
-/// log's end stays.
+/// The snapshots that no recovery needs, because they are not at the base offset of a segment. The
+/// snapshot at the log's end stays.
 pub fn stray_snapshots(
     snapshots: &[Offset],
     segments: &[PlannedSegment],

@@ -1,4 +1,5 @@
-//! The repair of a sealed segment, decided: which bytes are damaged, and which batches of other replicas replace them.
+//! The decisions of a sealed segment's repair: which bytes are damaged, and which batches of other
+//! replicas replace them.
 //!
 //! A [`Survey`] goes through the segment, and finds each [`Hole`]. A [`StandIn`] looks for the exact bytes of one hole among the
 //! batches of other replicas. If they are not found, or the file is shortened ([`IndexedEnd`]), a [`LogCopy`] collects the batches
@@ -23,12 +24,12 @@ pub use indexed_end::IndexedEnd;
 pub use stand_in::StandIn;
 pub use survey::{Survey, Surveyed};
 
-/// Bytes of a segment that are not the batches which were written there. Intact batches or the segment's ends surround them.
+/// A damaged range of a segment. On each side, it has an intact batch or an end of the segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hole {
-    /// Where they begin.
+    /// The position of the first damaged byte.
     pub position: u64,
-    /// What the disk has now.
+    /// The bytes that are on the disk now.
     pub bytes: Bytes,
     /// The offsets between the intact batches.
     pub offsets: Range<Offset>,
@@ -37,7 +38,7 @@ pub struct Hole {
 }
 
 impl Hole {
-    /// The position behind it.
+    /// The position after the hole.
     pub const fn end(&self) -> u64 {
         self.position + self.bytes.len() as u64
     }
@@ -50,9 +51,11 @@ pub struct Fetched {
     pub records: Bytes,
     /// The replica is not compacted beyond this offset.
     pub high_watermark: Offset,
-    /// The offset after the last tombstone or marker that the replica has removed. `None` if it does not tell.
+    /// The offset after the last tombstone or marker that the replica has removed. `None` if the
+    /// replica does not report it.
     pub expired_below: Option<Offset>,
-    /// Whether the replica tells that offset once it removes another tombstone. Apache Kafka does not.
+    /// Whether the replica reports that offset once it removes another tombstone. Apache Kafka does
+    /// not.
     pub tells_expiry: bool,
 }
 
@@ -70,7 +73,7 @@ const fn is_complete(header: &BatchHeader) -> bool {
     header.count > header.last_offset_delta
 }
 
-/// Why batches are not taken.
+/// Why a repair rejects batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum Unfit {
     /// The hole is larger than this limit.
@@ -82,13 +85,14 @@ pub enum Unfit {
     /// A response has no whole batch with a correct checksum at this offset.
     #[error("the replica has sent no intact batch for offset {0}")]
     NoBatch(Offset),
-    /// The batch at this offset overlaps an intact one, or another that stands in.
+    /// The batch at this offset overlaps an intact batch, or another replacement batch.
     #[error("the replica's batch at offset {0} does not fit between the intact batches")]
     Offsets(Offset),
     /// The batch at this offset is from another history, or its epoch is damaged.
     #[error("the replica's batch at offset {0} has another leader epoch")]
     Epoch(Offset),
-    /// The replica may lack a tombstone or a marker at this offset, and the copy may have the records that it ends.
+    /// The replica may lack a tombstone or a marker at this offset, and the copy may have the
+    /// records that this tombstone or marker removes.
     #[error(
         "the replica may have removed a tombstone at offset {0}, so a deleted key could return"
     )]

@@ -3,12 +3,14 @@
 //! Small writes always go to the journal. For medium writes the better route depends on the disk and the load: the journal
 //! writes each byte twice, and the segments cost one flush for each log. So the router measures.
 //!
-//! Large writes go to the segments. They count as medium while the disk's latency is its limit, so that its writes overlap
-//! (`overlap.rs`). The journal then saves them the waits for the file system's own log.
+//! Large writes go to the segments. They count as medium while the disk is limited by latency, so
+//! that its writes overlap (`overlap.rs`). The journal then saves them the waits for the file
+//! system's own log.
 //!
-//! While few bytes wait for the disk, medium writes go to the journal, which has the lowest latency. Under load they take the
-//! preferred route, and now and then the other route for a trial. The route that carries clearly more, or else has the
-//! shorter wait, becomes the preferred one (`routing/score.rs`).
+//! While few bytes wait for the disk, medium writes go to the journal, which has the lowest
+//! latency. Under load they take the preferred route, and a *trial* tests the other route from time
+//! to time. The route with clearly more throughput, or else with the shorter wait, becomes the
+//! preferred route (`routing/score.rs`).
 //!
 //! The wait is the average backlog divided by the throughput (Little's law). A journaled byte counts as half done until it is
 //! in its segment. Otherwise the journal would win every short trial, by leaving work for later.
@@ -24,8 +26,8 @@ use flowstone_types::Instant;
 
 use score::{Score, per_second};
 
-/// A *window* is one measurement. Under load, it lasts until this many times the average backlog
-/// has become durable, so that a slow disk is measured reliably too.
+/// A *window* is one measurement. Under load, a window lasts until the disk has made this multiple
+/// of its average backlog durable. So a slow disk is measured reliably too.
 const WINDOW_BACKLOGS_MIN: u128 = 2;
 /// The limits of the pause between two trials of the other route, in measurement windows. The pause
 /// grows while the trials lose. At its longest, trials take under 1 % of the time.
@@ -35,7 +37,8 @@ const PAUSE_WINDOWS_MAX: u32 = 256;
 const FIRST_PAUSE_WINDOWS: u32 = 4;
 /// How many windows a trial waits for the logs to change their route.
 const TRIAL_WINDOWS_MAX: u32 = 16;
-/// How many windows a trial must win. One window can be luck. The first one that it loses ends the trial.
+/// How many windows a trial must win, because a single win can be luck. The first lost window ends
+/// the trial.
 const TRIAL_WINS: u32 = 2;
 /// A medium write goes to its segment only if the log's bytes that are only in the journal are at
 /// most this multiple of the write's size. Those bytes must reach the segment first, so the
@@ -43,18 +46,21 @@ const TRIAL_WINS: u32 = 2;
 const UNWRITTEN_FACTOR_MAX: u64 = 4;
 /// Once a log has this many bytes that are only in the journal, they are written to its segment.
 const WRITE_BACK_BYTES: u64 = 1 << 20;
-/// Large writes load a disk from this fraction of the usual backlog on, because one of them can keep it busy.
+/// With mostly large writes, the backlog at which a disk counts as loaded is divided by this
+/// number. One large write can keep a disk busy.
 const LARGE_BACKLOG_DIVISOR: u64 = 4;
 /// A run below this size is always copied into its frame. That costs less than writing the rest of its pages.
 const COPIED_BYTES: u64 = 8 << 10;
-/// The same on a busy disk. In its own pages, a run takes 4 KiB more of the bandwidth on average.
+/// The same limit for a busy disk. A run that is written in its own pages takes 4 KiB more
+/// bandwidth on average.
 const BUSY_COPIED_BYTES: u64 = 64 << 10;
 /// Above this many bytes a second, a shard's core is nearer to its limit than the disk, and those copies would slow it down.
 const BUSY_COPIED_RATE_MAX: u128 = 250_000_000;
 
-/// Flushing limits the producers of a disk under load if their batches wait for so long on average,
+/// Flushing limits the producers of a loaded disk if their batches wait at least this long on
+/// average.
 const LIMITING_WAIT_MIN: Duration = Duration::from_millis(10);
-/// in each window of so much time. A burst or a single stall is shorter.
+/// The long wait must occur in every window for this long. A burst or a single stall is shorter.
 const LIMITING_FOR_MIN: Duration = Duration::from_secs(10);
 
 /// Where batches become durable.
@@ -64,7 +70,8 @@ pub enum Route {
     Journal,
     /// One write and one flush for each log.
     Segments,
-    /// One write for each log, and no flush. The durability mode chooses it, and never the router.
+    /// One write for each log, and no flush. Only the durability mode chooses this route, never the
+    /// router.
     PageCache,
 }
 
@@ -96,7 +103,7 @@ impl Default for RouteLimits {
             window: Duration::from_millis(100),
             // Between the latencies of a local NVMe drive and of a cloud volume.
             slow_latency: Duration::from_micros(400),
-            // The limit keeps commits cheap, because each group scans all these batches.
+            // The limit keeps commits cheap, because each group commit scans all these batches.
             early_batches_max: 4_096,
         }
     }
@@ -128,7 +135,7 @@ pub struct Routing {
     overlaps: bool,
     /// The shard's durable bytes a second in its last window.
     rate: u128,
-    /// When the shard's current window began, and its durable bytes then.
+    /// The start time of the shard's current window, and the shard's durable bytes at that time.
     rate_from: (Instant, u64),
 }
 
@@ -137,7 +144,7 @@ pub struct Routing {
 struct MediumBytes {
     journal: u64,
     segments: u64,
-    /// The part of both that large writes have.
+    /// How many of the bytes in both counters are from large writes.
     large: u64,
 }
 
@@ -147,12 +154,12 @@ pub struct Router {
     phase: Phase,
     /// The route of medium writes under load.
     preferred: Route,
-    /// The average of the preferred route since the load began.
+    /// The average score of the preferred route since the load began.
     score: Option<Score>,
     pause_windows: u32,
     windows_to_trial: u32,
     window: Window,
-    /// Since when each window has had a long wait, and the wait in the last one.
+    /// The time since which every window has had a long wait, and the wait in the last window.
     long_waits: Option<(Instant, Duration)>,
 }
 
@@ -194,7 +201,8 @@ impl DiskTotals {
 }
 
 impl Window {
-    /// Whether the disk still writes back what the journal has left. That would flatter the segments.
+    /// Whether the disk is still writing journaled bytes back to the segments. The route to the
+    /// segments would then look better than it is.
     const fn flatters(&self, route: Route) -> bool {
         let DiskTotals { durable_bytes, written_bytes, .. } = self.totals;
         matches!(route, Route::Segments) && 4 * written_bytes > 5 * durable_bytes
@@ -225,8 +233,8 @@ impl Route {
     }
 
     /// The cost of a route with this wait. The journal wears the disk twice as fast, so it must be
-    /// a tenth faster to win. It never gets more than half of the bandwidth, so a larger margin would
-    /// leave a third of it to the segments.
+    /// a tenth faster to win. The journal never gets more than half of the bandwidth, so a larger
+    /// margin would leave a third of it to the segments.
     const fn cost(self, wait_nanos: u128) -> u128 {
         match self {
             Self::Journal => wait_nanos * 11,
@@ -262,7 +270,8 @@ impl Routing {
     }
 
     /// Whether a log that has just journaled `bytes` should be written to its segment now. That is
-    /// so if it has enough for a large write, or if its next write should go to the segment.
+    /// true if the log has enough unwritten bytes for a large write, or if its next write should go
+    /// to the segment.
     pub fn wants_write_back(&self, bytes: u64, unwritten_bytes: u64) -> bool {
         unwritten_bytes >= WRITE_BACK_BYTES
             || bytes >= self.limits.large_bytes
@@ -293,8 +302,9 @@ impl Routing {
         route == self.current
     }
 
-    /// Tells the disk's router of the shard's counters, which only grow. `overlaps` says whether the shard's group commits
-    /// overlap. Returns the route of medium writes if it has changed for this shard.
+    /// Reports the shard's counters to the disk's router. The counters only grow. `overlaps` says
+    /// whether the shard's group commits overlap. Returns the route of medium writes if it has
+    /// changed for this shard.
     pub fn report(
         &mut self,
         router: &mut Router,
@@ -345,7 +355,8 @@ impl Default for Router {
 }
 
 impl Router {
-    /// How long batches wait for their flush, if that has limited the disk's producers for a while, and still does.
+    /// How long batches wait for their flush, if this wait has limited the disk's producers for a
+    /// while and still limits them.
     pub fn limiting_wait(&self, now: Instant) -> Option<Duration> {
         let (since, wait) = self.long_waits?;
         // Without commits, no window ends.

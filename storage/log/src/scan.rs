@@ -1,7 +1,9 @@
-//! Walks over the batches of a segment: whole and right ones for recovery, whole ones for reading.
+//! Walks over the batches of a segment. Recovery gets whole batches that are verified, and readers
+//! get whole batches.
 //!
-//! Pure: windows of bytes come in, decisions go out. Invariant: nothing counts as a batch unless
-//! its bytes are all there, its offsets follow those before it and (where asked) its CRC is right.
+//! Pure: windows of bytes come in, decisions go out. Invariant: a batch counts only if all its
+//! bytes are there, its offsets follow the previous batch, and its CRC is correct. The caller
+//! chooses whether the CRC is checked.
 
 use core::ops::Range;
 
@@ -13,20 +15,21 @@ use crate::windows::{header_at, within};
 /// Why a segment's batches end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
-    /// At the file's end, or where zeros that were never written begin.
+    /// At the file's end, or at the start of space that was never written and holds zeros.
     Clean,
     /// In the middle of a batch: a write that did not finish.
     Torn,
-    /// At bytes that are no batch of this log.
+    /// At bytes that are not a batch of this log.
     Invalid,
     /// At a batch whose CRC is wrong.
     Crc,
-    /// At a record of message format v0 or v1, which is whole: nothing is damaged, and nothing may be cut.
+    /// At a whole record of message format v0 or v1. This is not damage, so nothing may be
+    /// truncated.
     OldFormat(u8),
 }
 
 impl End {
-    /// In words, for the operator.
+    /// A description for the operator.
     pub const fn describe(self) -> &'static str {
         match self {
             Self::Clean => "end of data",
@@ -38,10 +41,10 @@ impl End {
     }
 }
 
-/// What a [`Scanner`] says of the bytes at its position.
+/// What a [`Scanner`] has found at its position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// A batch; the scanner is behind it now.
+    /// A batch. The scanner has moved past it.
     Batch(BatchHeader),
     /// A window of at least this many bytes from the scanner's position is needed.
     More(usize),
@@ -61,7 +64,7 @@ pub struct Scanner {
 }
 
 impl Scanner {
-    /// Starts at `position` of the segment at `base`, whose file has `file_bytes`; a batch there
+    /// Starts at `position` of the segment at `base`, whose file has `file_bytes`. A batch there
     /// must not start before `next`.
     pub const fn new(
         base: Offset,
@@ -73,14 +76,15 @@ impl Scanner {
         Self { base, position, next, file_bytes, check_crc, batch_end: None }
     }
 
-    /// The same for a log of which a batch is known to have ended just before this offset. That checks the base offset of the last
-    /// batch, which no other batch follows.
+    /// Tells the scanner that a batch is known to end just before this offset. The scanner then
+    /// checks the base offset of the last batch, which has no next batch to compare with.
     #[must_use]
     pub const fn with_batch_end(self, batch_end: Option<Offset>) -> Self {
         Self { batch_end, ..self }
     }
 
-    /// Where the next batch would start. After the end: how much of the file is good.
+    /// Where the next batch would start. After the scan has ended, this is the size of the file's
+    /// valid part.
     pub const fn position(&self) -> u64 {
         self.position
     }
@@ -105,7 +109,8 @@ impl Scanner {
             return step;
         }
         if left < HEADER_LEN as u64 {
-            // Shorter than any batch: a torn one, or the zeros of a page that was written whole.
+            // The rest is shorter than any batch. It is a torn batch, or the zeros that fill a
+            // page.
             return match window.get(..left as usize) {
                 None => Step::More(left as usize),
                 Some(rest) if rest.iter().all(|byte| *byte == 0) => Step::End(End::Clean),
@@ -137,8 +142,8 @@ impl Scanner {
             if !crc_ok(batch) {
                 return Step::End(End::Crc);
             }
-            // The base offset is outside of the CRC. Compaction leaves gaps, but what follows a gap
-            // goes on behind it: where it does not, the offset is damaged.
+            // The CRC does not cover the base offset. Compaction leaves gaps, but the batch after a
+            // gap still ends before the next batch. If it does not, its base offset is damaged.
             if header.base_offset != self.next {
                 let after = window.get(bytes..bytes + HEADER_LEN);
                 if after.is_none() && left >= (bytes + HEADER_LEN) as u64 {
@@ -160,7 +165,7 @@ impl Scanner {
     }
 }
 
-/// The message format of records of Kafka before 0.11, 0 or 1, where the bytes begin with a whole one.
+/// The message format (0 or 1), if the bytes begin with a whole record of Kafka before 0.11.
 pub fn old_format(bytes: &[u8]) -> Option<u8> {
     match old_message(bytes, bytes.len() as u64) {
         Some(Step::End(End::OldFormat(version))) => Some(version),
@@ -168,8 +173,8 @@ pub fn old_format(bytes: &[u8]) -> Option<u8> {
     }
 }
 
-/// Tells a whole record of message format v0 or v1 (Kafka before 0.11) by its length, version and checksum; of `left`
-/// bytes, `window` has the first ones.
+/// Detects a whole record of message format v0 or v1 (Kafka before 0.11) by its length, version and
+/// checksum. `window` has the first of the remaining `left` bytes.
 fn old_message(window: &[u8], left: u64) -> Option<Step> {
     /// Magic and attributes, and the lengths of a key and a value that are null.
     const BYTES_MIN: usize = 1 + 1 + 4 + 4;
@@ -191,35 +196,36 @@ fn old_message(window: &[u8], left: u64) -> Option<Step> {
 pub struct Wanted {
     /// The first offset wanted: the batch that holds it comes first.
     pub from: Offset,
-    /// No batch that reaches this offset.
+    /// Only batches that end below this offset are returned.
     pub below: Offset,
-    /// At most so many bytes...
+    /// The most bytes to return.
     pub bytes_max: usize,
-    /// ...but one whole batch in any case.
+    /// Whether the first batch is returned even if it exceeds `bytes_max`.
     pub at_least_one: bool,
 }
 
 /// Why a [`cut`] ends where it does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CutEnd {
-    /// As much as was wanted, or the next batch is above `below`.
+    /// The byte limit is reached, or the next batch reaches `below`.
     Enough,
-    /// The window ends first: from `Cut::range.end` on, this many bytes are needed to go on.
+    /// The window ends too early. The reader needs this many bytes from `Cut::range.end` on to
+    /// continue.
     Window(usize),
-    /// The bytes there are no batch: the end of the data, or damage.
+    /// The next bytes are not a batch. They are the end of the data, or damage.
     NoBatch,
 }
 
 /// The whole batches of a window that answer a [`Wanted`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cut {
-    /// The bytes of the window to hand out; empty ranges end where looking further should start.
+    /// The bytes of the window to return. An empty range ends where the search should continue.
     pub range: Range<usize>,
-    /// The offset after the last batch in `range`; `from` where it is empty.
+    /// The offset after the last batch in `range`, or `from` if the range is empty.
     pub next: Offset,
-    /// Why it ends there.
+    /// Why the range ends there.
     pub end: CutEnd,
-    /// The size of the first batch, if it is left out for that size. Otherwise 0.
+    /// The size of the first batch, if it is left out because it is too large. Otherwise 0.
     pub left_out: usize,
     /// Whether a batch in `range` has no records.
     pub has_empty_batch: bool,
@@ -235,15 +241,16 @@ pub struct OnDisk {
 }
 
 impl OnDisk {
-    /// Whether there is room for another batch behind the first `bytes`.
+    /// Whether there is room for another batch after the first `bytes`.
     const fn continues_behind(&self, bytes: usize) -> bool {
         (bytes + HEADER_LEN) as u64 <= self.bytes
     }
 }
 
-/// Finds the batches wanted in `window`, which starts with a batch. Bytes from a `segment` on disk are checked: a batch with a
-/// wrong CRC is no batch. The CRC does not cover the base offset. So a batch must also have offsets of its segment, and must either
-/// continue the previous batch exactly, or end before the next one.
+/// Finds the batches wanted in `window`, which starts with a batch. Bytes from a `segment` on disk
+/// are checked: a batch with a wrong CRC is rejected. The CRC does not cover the base offset. So a
+/// batch must also have offsets of its segment, and must either continue the previous batch
+/// exactly, or end before the next one.
 pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&OnDisk>) -> Cut {
     let mut start = 0;
     let mut at = 0;
@@ -270,8 +277,9 @@ pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&OnDisk>) -> Cut {
             if bytes > rest.len() {
                 break CutEnd::Window(bytes);
             }
-            // Before what is wanted: stepped over, and not looked into unless it is the last one. Behind that there may
-            // be a gap; if not compaction left it but a damaged length, it hides the batch that is wanted.
+            // This batch is before the wanted offsets, so it is skipped. Only the last skipped
+            // batch is checked. A gap may follow that batch. If a damaged length caused the gap,
+            // and not compaction, the gap hides the wanted batch.
             if segment.is_some() {
                 let after = rest.get(bytes..bytes + HEADER_LEN).map(BatchHeader::parse);
                 let is_last = !matches!(after, Some(Ok(after)) if after.base_offset <= wanted.from);
@@ -320,8 +328,8 @@ pub fn cut(window: &[u8], wanted: Wanted, segment: Option<&OnDisk>) -> Cut {
     Cut { range: start..at, next, end, left_out, has_empty_batch }
 }
 
-/// [`cut`] for the first batch of `windows`, which follow each other. The batch may span any number of them. A batch that does not
-/// end among the wanted offsets is no batch here.
+/// [`cut`] for the first batch of `windows`, which follow each other. The batch may span any number
+/// of them. A batch that does not end among the wanted offsets is rejected.
 pub fn cut_first(windows: &[impl AsRef<[u8]>], wanted: Wanted, segment: &OnDisk) -> Cut {
     let none =
         |end| Cut { range: 0..0, next: wanted.from, end, left_out: 0, has_empty_batch: false };

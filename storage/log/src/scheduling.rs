@@ -1,8 +1,9 @@
 //! Decides which requests a drive gets beside its commits. All shards share one scheduler for each log directory.
 //!
-//! A commit never waits here. But in the drive it waits behind the bytes that are in flight, so those are limited. The limit
-//! grows with the bytes of the commits: otherwise a follower could never catch up with a drive that producers keep busy.
-//! Reads get more while that does not delay commits, which `pacing.rs` measures.
+//! A commit never waits here. But in the drive it waits behind the bytes that are in flight, so
+//! those bytes are limited. The limit grows with the bytes of the commits: otherwise a follower
+//! could never catch up with a drive that producers keep busy. Reads get more while that does not
+//! delay commits, which `pacing.rs` measures.
 //!
 //! Invariant: each class may have one request in flight, whatever the limit is. So no class starves, and a task may wait for a
 //! task of another class.
@@ -12,11 +13,12 @@ use core::time::Duration;
 
 use crate::pacing::Work;
 
-/// Bytes in flight beside small commits: a quarter of a millisecond of an NVMe drive.
+/// The limit on bytes in flight while small commits run. An NVMe drive needs a quarter of a
+/// millisecond for them.
 pub(crate) const BESIDE_COMMITS_BYTES: usize = 1 << 20;
-/// Bytes in flight on a drive without commits.
+/// The limit on bytes in flight on a drive without commits.
 pub(crate) const ALONE_BYTES: usize = 32 << 20;
-/// For this long after a commit, another one is expected.
+/// The next commit is expected within this time after a commit.
 pub const COMMITS_EXPECTED_FOR: Duration = Duration::from_millis(200);
 /// A smaller request counts as this many bytes. That limits the number of requests.
 pub const REQUEST_BYTES_MIN: usize = 64 << 10;
@@ -35,7 +37,7 @@ pub enum Class {
 }
 
 impl Class {
-    /// The kind of work with which it pauses. `None` if it never pauses.
+    /// The kind of work whose pauses apply to this class. `None` if the class never pauses.
     pub const fn work(self) -> Option<Work> {
         match self {
             Self::Fetch | Self::ReadAhead => Some(Work::Read),
@@ -48,14 +50,14 @@ impl Class {
 /// The shares of the classes while all of them wait.
 const WEIGHTS: [usize; 4] = [4, 4, 2, 1];
 
-/// What the commits of a drive do.
+/// Whether a drive has commits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Commits {
-    /// There was none lately.
+    /// The drive had no commit recently.
     Idle,
-    /// There are some.
+    /// The drive has commits.
     Active {
-        /// Their bytes in flight now.
+        /// The bytes of the commits in flight.
         bytes: usize,
         /// As [`crate::pacing::Pacer::extra_read_bytes`].
         extra_read_bytes: usize,
@@ -94,7 +96,7 @@ pub struct Ticket {
 #[derive(Debug)]
 pub struct Scheduler<W> {
     in_flight: [usize; WEIGHTS.len()],
-    /// By the numbers of their tickets, with their bytes.
+    /// The waiting requests by ticket number, each with its bytes.
     waiting: [BTreeMap<u64, (usize, W)>; WEIGHTS.len()],
     tickets: u64,
 }
@@ -127,7 +129,8 @@ impl<W> Scheduler<W> {
         Ticket { class, number: self.tickets, bytes }
     }
 
-    /// Ends a request, also one that still waits. Call [`Scheduler::admit`] afterwards, until it returns `None`.
+    /// Ends a request, even if it still waits. Call [`Scheduler::admit`] afterwards, until it
+    /// returns `None`.
     pub fn end(&mut self, ticket: &Ticket) {
         if self.waiting[ticket.class].remove(&ticket.number).is_none() {
             self.in_flight[ticket.class] -= ticket.bytes;

@@ -10,30 +10,31 @@ use crate::config::LogConfig;
 use crate::index::{OffsetIndex, TimeIndex, TimestampOffset};
 use crate::transactions::TransactionIndex;
 
-/// Bytes between two index entries of an active segment however short memory is: what a lookup reads for nothing at
-/// most. The indexes of a GiB take 120 KB then.
+/// Thinning leaves at most this many bytes between two index entries of an active segment, however
+/// short memory is. So a lookup skips at most this many bytes. The indexes of a 1 GiB segment then
+/// take 120 KB.
 const INDEX_GAP_BYTES: u32 = 512 << 10;
 
 /// A segment that takes no more batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Segment {
-    /// The offset in its file's name: no batch in it starts before.
+    /// The offset in the file's name. No batch of the segment starts before it.
     pub base: Offset,
     /// Bytes of batches.
     pub bytes: u64,
-    /// Its largest timestamp; outer `None` until the time index was looked at, inner `None` where
-    /// no batch has one.
+    /// The largest timestamp. It is `None` until the time index was read, and `Some(None)` if no
+    /// batch has a timestamp.
     pub largest: Option<Option<TimestampOffset>>,
-    /// When its file was last written: stands in for a timestamp where no batch has one.
+    /// When the file was last written. This time is used if no batch has a timestamp.
     pub modified: Timestamp,
     /// Its first batch had arrived by this time of the broker's clock.
     pub created: Timestamp,
-    /// It has a [`TransactionIndex`] with entries.
+    /// Whether the segment has a [`TransactionIndex`] with entries.
     pub has_aborted: bool,
 }
 
 impl Segment {
-    /// What retention by time goes by, as Kafka's `largestTimestamp`.
+    /// The timestamp that retention by time uses, like Kafka's `largestTimestamp`.
     pub fn age_by(&self) -> Option<Timestamp> {
         self.largest.map(|largest| largest.map_or(self.modified, |l| l.timestamp))
     }
@@ -44,7 +45,7 @@ impl Segment {
 pub struct Active {
     /// As [`Segment::base`].
     pub base: Offset,
-    /// Bytes of batches, those not yet written included.
+    /// Bytes of batches, including those that are not written yet.
     pub bytes: u64,
     /// Positions of batches by offset.
     pub index: OffsetIndex,
@@ -56,7 +57,8 @@ pub struct Active {
     pub largest: Option<TimestampOffset>,
     /// The first batch's largest timestamp: the segment's age counts from here.
     pub first_timestamp: Option<Timestamp>,
-    /// When it got its first batch, or was made: its age counts from here where batches have no timestamp.
+    /// When the segment got its first batch, or was created. Its age counts from this time if the
+    /// batches have no timestamp.
     pub created: Timestamp,
     /// Position of the batch that was indexed last.
     last_indexed: u64,
@@ -78,9 +80,9 @@ impl Active {
         }
     }
 
-    /// A segment that was closed cleanly and goes on: its indexes as stored, the rest as they say.
-    /// `bytes` is where the last batch indexed starts; the caller adds the batches from there with
-    /// [`Active::push`], which indexes none of them twice.
+    /// Reopens a segment that was closed cleanly, from its stored indexes. `bytes` is set to the
+    /// position of the last indexed batch. The caller adds the batches from there on with
+    /// [`Active::push`], which indexes no batch twice.
     pub fn reopened(
         index: OffsetIndex,
         times: TimeIndex,
@@ -98,8 +100,9 @@ impl Active {
         active
     }
 
-    /// What the indexes of a segment, whose first batch has the largest timestamp `first`, know of its batches below
-    /// `end`. The caller adds the rest of them, as with [`Active::reopened`].
+    /// Reopens a segment from the entries of its indexes below `end`. `first` is the largest
+    /// timestamp of the first batch. The caller adds the remaining batches, as with
+    /// [`Active::reopened`].
     pub fn truncated(
         (mut index, mut times): (OffsetIndex, TimeIndex),
         mut aborted: TransactionIndex,
@@ -124,8 +127,9 @@ impl Active {
         if header.max_timestamp > self.largest.map_or(Timestamp::NONE, |l| l.timestamp) {
             self.largest = Some(TimestampOffset { timestamp: header.max_timestamp, offset: last });
         }
-        // Up to 4.0.0, Kafka's followers noted one entry for all batches that they appended at once: the last offset of the
-        // last one, where the first one starts. What such an entry covers needs no other.
+        // Up to 4.0.0, Kafka's followers wrote one entry for all batches of an append. That entry
+        // has the last offset of the last batch, and the position of the first batch. The batches
+        // that it covers need no other entry.
         let is_covered = self.index.last_offset().is_some_and(|covered| last <= covered);
         if !is_covered && self.bytes - self.last_indexed > u64::from(interval) {
             self.index.push(last, self.bytes as u32);
@@ -142,14 +146,15 @@ impl Active {
         self.index.memory() + self.times.memory()
     }
 
-    /// Forgets about half of its index entries, where they are close to each other. Lookups start to read further
-    /// in front of what they look for, and find the same.
+    /// Drops about half of the index entries that are close to each other. Lookups then start to
+    /// read earlier in the segment, and have the same results.
     pub fn thin_indexes(&mut self) {
         self.index.thin(INDEX_GAP_BYTES);
         self.times.thin(&self.index);
     }
 
-    /// Whether a batch that ends with `last` can be in this segment: the indexes hold i32.
+    /// Whether a batch that ends with `last` can be in this segment. The indexes hold relative
+    /// offsets as i32.
     pub fn fits(&self, last: Offset) -> bool {
         (0..=i64::from(i32::MAX)).contains(&(last.0 - self.base.0))
     }
@@ -176,7 +181,7 @@ impl Active {
             || !self.fits(last)
     }
 
-    /// Ends the segment: its description, and its indexes as they are to be stored.
+    /// Ends the segment. Returns its description, and the indexes to store.
     pub fn seal(mut self, now: Timestamp) -> (Segment, OffsetIndex, TimeIndex) {
         if let Some(largest) = self.largest {
             self.times.push(largest);
@@ -185,7 +190,7 @@ impl Active {
         (segment, self.index, self.times)
     }
 
-    /// What a sealed segment would be known by, were this one sealed now.
+    /// The description that this segment would have if it were sealed now.
     pub fn describe(&self, modified: Timestamp) -> Segment {
         let base = self.base;
         let bytes = self.bytes;

@@ -1,7 +1,8 @@
 //! Divides the space that the active segments of a log directory may allocate ahead of their records.
 //!
-//! Each log wants as much as it has lately written. While the disk has plenty of space, each gets that. Otherwise all get the same
-//! fraction of it. Invariant: no grant takes the sum of all grants above [`limit`].
+//! Each log asks for as much space as it has recently written. While the disk has plenty of space,
+//! each log gets all of that. Otherwise all logs get the same fraction. Invariant: no grant takes
+//! the sum of all grants above [`limit`].
 
 /// One in this many free bytes may be allocated ahead.
 const LIMIT_SHARE: u64 = 8;
@@ -19,7 +20,8 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// The log has at most so many bytes ahead. It may have filled some of them since the grant.
+    /// The log has at most this many bytes allocated ahead. It may have filled some of them since
+    /// the grant.
     pub const fn held(self) -> u64 {
         self.held
     }
@@ -28,7 +30,7 @@ impl Claim {
 /// The free space of one log directory, and the sum of the claims of its logs.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// As it was last measured, less what was allocated since.
+    /// The free bytes at the last measurement, minus the bytes allocated since.
     pub free: u64,
     all: Claim,
 }
@@ -52,7 +54,8 @@ impl Ledger {
         self.replace(claim, Claim::default());
     }
 
-    /// What is due to a log now. The shares add up to half of the limit, so older and larger grants leave room for new ones.
+    /// The space that a log is entitled to now. The shares add up to half of the limit, so older
+    /// and larger grants leave room for new ones.
     pub fn share(&self, claim: Claim) -> u64 {
         let whole = u128::from(limit(self.free) / 2) * u128::from(claim.wanted);
         claim.wanted.min((whole / u128::from(self.all.wanted.max(1))) as u64)

@@ -1,8 +1,8 @@
 //! Aborted transactions of a segment, and Kafka's file of them: `%020d.txnindex` (KIP-98).
 //!
-//! Separate because consumers' reads, recovery and the tools ask for them. A transaction stands in the index of the
-//! segment that has its abort marker, wherever it began. Invariant: each entry ends behind the one before it, and inside of
-//! its segment.
+//! This module is separate because consumers' reads, recovery and the tools all need these
+//! transactions. A transaction is in the index of the segment that has its abort marker, wherever
+//! it began. Invariant: each entry ends after the previous entry, and inside its segment.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -16,11 +16,11 @@ const VERSION: i16 = 0;
 /// A transaction that was aborted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AbortedTransaction {
-    /// Who wrote it.
+    /// The transaction's producer.
     pub producer: ProducerId,
-    /// Its first record.
+    /// The offset of its first record.
     pub first: Offset,
-    /// Its marker.
+    /// The offset of its marker.
     pub last: Offset,
     /// Everything below was decided once this transaction had ended.
     pub last_stable: Offset,
@@ -35,20 +35,20 @@ pub enum CorruptTransactionIndex {
     /// More entries than markers fit in the segment.
     #[error("{entries} entries are more than a segment of {log_bytes} bytes has markers")]
     TooMany {
-        /// In the file.
+        /// The number of entries in the file.
         entries: u64,
         /// Bytes of the segment.
         log_bytes: u64,
     },
-    /// Of a version that is not known.
+    /// An entry has an unknown version.
     #[error("entry {at} is of version {version}, only {VERSION} is read")]
     Version {
-        /// Its number.
+        /// The entry's number.
         at: usize,
         /// Its version.
         version: i16,
     },
-    /// An entry that no transaction of the segment leaves behind.
+    /// An entry has values that no transaction of the segment can have.
     #[error("entry {0} is impossible")]
     Entry(usize),
 }
@@ -61,18 +61,18 @@ impl TransactionIndex {
     /// Bytes of an entry: i16 version, then producer id and the three offsets as i64.
     pub const ENTRY_BYTES: usize = 34;
 
-    /// Without entries. Its segment has no file then.
+    /// An empty index. A segment with an empty index has no index file.
     pub const fn new() -> Self {
         Self(Vec::new())
     }
 
-    /// Notes a transaction whose marker was just found behind all others.
+    /// Adds a transaction whose marker is after all other markers.
     pub fn push(&mut self, aborted: AbortedTransaction) {
         assert!(self.0.last().is_none_or(|before| before.last < aborted.last));
         self.0.push(aborted);
     }
 
-    /// Removes and returns the transactions whose markers are at or behind `end`.
+    /// Removes and returns the transactions whose markers are at or above `end`.
     pub(crate) fn split_off(&mut self, end: Offset) -> Self {
         Self(self.0.split_off(self.0.partition_point(|aborted| aborted.last < end)))
     }
@@ -87,8 +87,9 @@ impl TransactionIndex {
         self.0.is_empty()
     }
 
-    /// Adds the transactions that reach into `range` to `found`. True if those of later segments cannot: all that
-    /// began before the range's end were decided here.
+    /// Adds the transactions that overlap `range` to `found`. Returns true if later segments have
+    /// no such transaction, because all transactions that began before the range's end were decided
+    /// here.
     #[must_use]
     pub fn collect(&self, range: &Range<Offset>, found: &mut Vec<AbortedTransaction>) -> bool {
         self.collect_marked(&(range.start..Offset(i64::MAX)), range.end, found)
@@ -124,7 +125,8 @@ impl TransactionIndex {
         bytes
     }
 
-    /// Whether a file of `bytes` can be the index of a segment with `log_bytes` of batches. To be asked before it is read.
+    /// Whether a file of `bytes` can be the index of a segment with `log_bytes` of batches. Call
+    /// this before reading the file.
     pub fn check_len(bytes: u64, log_bytes: u64) -> Result<(), CorruptTransactionIndex> {
         if !bytes.is_multiple_of(Self::ENTRY_BYTES as u64) {
             return Err(CorruptTransactionIndex::Length(bytes));
@@ -157,8 +159,9 @@ impl TransactionIndex {
                 producer: ProducerId(number(2)),
                 first: Offset(number(10)),
                 last: Offset(last),
-                // A follower of Apache Kafka writes the one behind all the batches that it fetched at once. That is more
-                // than the marker decided, and would end searches before the next aborted transaction.
+                // A follower of Apache Kafka writes the offset after all the batches of one fetch.
+                // That offset is higher than the marker allows, and would end searches before the
+                // next aborted transaction.
                 last_stable: Offset(number(26).min(last.saturating_add(1))),
             };
             let follows = found.last().is_none_or(|before| before.last < aborted.last);

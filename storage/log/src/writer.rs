@@ -55,11 +55,12 @@ pub enum Status<E> {
 /// How a write reaches its segment.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum WriteKind {
-    /// It has only the bytes of its batches, and ends in the kernel's page cache.
+    /// The write has only the bytes of its batches, and ends in the kernel's page cache.
     Cached,
-    /// It has whole pages, and ends when the drive has accepted them.
+    /// The write has whole pages, and ends when the drive has accepted them.
     Direct,
-    /// It has whole pages, and ends when they are on stable storage. It flushes no earlier write.
+    /// The write has whole pages, and ends when they are on stable storage. It flushes no earlier
+    /// write.
     Synchronous,
 }
 
@@ -102,7 +103,7 @@ impl<E> Writer<E> {
         }
     }
 
-    /// Applies new topic configs. They decide about all batches that are not acknowledged yet.
+    /// Applies new topic configs. They apply to all batches that are not acknowledged yet.
     pub fn reconfigure(&mut self, config: &LogConfig) {
         self.policy = FlushPolicy::of(config);
     }
@@ -202,7 +203,7 @@ impl<E> Writer<E> {
         bytes
     }
 
-    /// Whether a group commit must write or flush batches that an earlier one has built.
+    /// Whether a group commit must write or flush batches that an earlier group commit has built.
     pub fn has_work_left(&self) -> bool {
         match self.status {
             Status::Online => {
@@ -216,14 +217,15 @@ impl<E> Writer<E> {
         }
     }
 
-    /// Whether the log must join another group commit. The page cache is flushed outside of those.
+    /// Whether the log must join another group commit. The page cache is flushed outside of group
+    /// commits.
     pub fn needs_group(&self) -> bool {
         let is_flush_due = self.unflushed.is_due() && self.ends.is_flush_needed();
         !self.queue.is_empty() || (is_flush_due && !self.is_cached())
     }
 
-    /// Notes that a write has found no space. Returns whether the log took writes until now.
-    /// If so, `keep` gives the queued batches memory for a long wait.
+    /// Notes that a write has found no space. Returns whether the log took writes until now. If so,
+    /// `keep` moves the queued batches into memory that they may hold for a long time.
     pub fn found_no_space(&mut self, keep: impl Fn(&Bytes) -> Bytes) -> bool {
         if !self.is_online() {
             return false;

@@ -1,4 +1,4 @@
-//! How far a log is clean, and the file in its directory that tells the next start.
+//! How far a log is compacted, and the file in the log's directory that keeps this across restarts.
 //!
 //! Apache Kafka's `cleaner-offset-checkpoint` is not used. It lacks the delete horizon, and nothing shows when it is stale. A
 //! first dirty offset that is too high would let old records outlive their tombstone.
@@ -18,7 +18,7 @@ use crate::epochs::Epochs;
 pub struct Checkpoint {
     /// No key has two records below this offset.
     pub first_dirty: Offset,
-    /// Where the tombstones and markers below it are.
+    /// Where the tombstones and markers below `first_dirty` are.
     pub horizons: Vec<Horizon>,
 }
 
@@ -34,7 +34,7 @@ pub struct Horizon {
 }
 
 impl Horizon {
-    /// Whether a sweep may find something to remove. `expirable_below` is that of [`super::Rules`].
+    /// Whether a sweep may find something to remove. See [`super::Rules`] for `expirable_below`.
     pub fn is_due(&self, expirable_below: Offset, now: Timestamp) -> bool {
         self.first < expirable_below && self.at <= now
     }
@@ -56,16 +56,16 @@ impl Checkpoint {
         });
     }
 
-    /// The log loses its records from `to` on.
+    /// Notes that the log was truncated to `to`.
     pub fn truncate(&mut self, to: Offset) {
         self.first_dirty = self.first_dirty.min(to);
         self.horizons.retain(|it| it.first < to);
         self.horizons.iter_mut().for_each(|it| it.last = it.last.min(to.plus(-1)));
     }
 
-    /// The text of the file, in the form of Kafka's checkpoints. The first entry has the first dirty offset, the leader epoch of
-    /// the offset before it, and the earliest horizon or -1. Build 743f2ae5 reads and writes only that. Each other entry is a
-    /// [`Horizon`].
+    /// The text of the file, in the form of Kafka's checkpoints. The first entry has the first
+    /// dirty offset, the leader epoch of the offset before it, and the earliest horizon or -1.
+    /// Build 743f2ae5 reads and writes only that entry. Each other entry is a [`Horizon`].
     pub fn encode(&self, epochs: &Epochs) -> String {
         let Self { first_dirty, horizons } = self;
         let epoch = epochs.of(first_dirty.plus(-1));

@@ -11,21 +11,22 @@ use crate::segment::Segment;
 /// Segments are merged up to this size at most. A pass needs free disk space for one group.
 const GROUP_BYTES_MAX: u64 = 1 << 30;
 
-/// A log that is rolled early has at most so many times its clean bytes in its active segment.
+/// An active segment is rolled early once it has this multiple of the log's clean bytes.
 const ACTIVE_PER_CLEAN_BYTE: u64 = 3;
 
 /// The segments of a log that a pass may read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Backlog {
-    /// From the segment of the log start on.
+    /// The segments, beginning with the one that has the log start offset.
     pub spans: Vec<Span>,
     /// Where the dirty records begin. Not below the log start.
     pub first_dirty: Offset,
 }
 
 impl Backlog {
-    /// The segments that end at or below `stable` and are older than `min.compaction.lag.ms`. Everything below `stable` is
-    /// committed, decided and stored. With such a lag, a dirty segment must be dated to count.
+    /// The segments that end at or below `stable` and are older than `min.compaction.lag.ms`.
+    /// Everything below `stable` is committed, decided and stored. If that lag is set, a dirty
+    /// segment counts only once its largest timestamp is known.
     pub fn new(
         log: &Log,
         config: &Compaction,
@@ -43,7 +44,7 @@ impl Backlog {
         let is_cleanable =
             |span: &Span| span.end <= stable && (span.end <= first_dirty || is_old(&span.segment));
         let mut spans: Vec<Span> = log.spans().take_while(is_cleanable).collect();
-        // A pass must read all clean records: it finds their delete horizons anew.
+        // A pass must read all clean records, because it collects their delete horizons again.
         if spans.last().is_some_and(|last| last.end < first_dirty) {
             spans.clear();
         }
@@ -60,7 +61,7 @@ impl Backlog {
         bytes(self.dirty())
     }
 
-    /// The share of those bytes in all.
+    /// The dirty bytes as a fraction of all bytes.
     pub fn dirty_ratio(&self) -> f64 {
         self.dirty_bytes() as f64 / bytes(&self.spans).max(1) as f64
     }
@@ -81,7 +82,8 @@ fn bytes(spans: &[Span]) -> u64 {
     spans.iter().map(|span| span.segment.bytes).sum()
 }
 
-/// Whether the active segment must end, so that it can be compacted. Appends end it too, but a quiet log has none.
+/// Whether the active segment must be rolled, so that it can be compacted. Appends roll it too, but
+/// an idle log has no appends.
 pub fn must_roll(log: &Log, config: &Compaction, first_dirty: Offset, now: Timestamp) -> bool {
     let active = log.active();
     // A producer's clock may be ahead.

@@ -1,7 +1,8 @@
 //! The last offset of each key in the dirty part of a log.
 //!
-//! A key is known by 96 bits of its SipHash. The secret of the hash is new in each pass, so no producer can make two keys
-//! collide. By chance, a pass over ten million keys takes two for one with a probability of 10^-15.
+//! A key is known by 96 bits of its SipHash. The secret of the hash is new in each pass, so no
+//! producer can make two keys collide. In a pass over ten million keys, the probability of an
+//! accidental collision is 10^-15.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -11,10 +12,11 @@ use flowstone_batch::{BatchError, Limits, each_key};
 use flowstone_types::Offset;
 use siphasher::sip128::SipHasher13;
 
-/// Three words of the hash, then the offset less [`KeyMap::before`]. The offset of a free slot is 0.
+/// Three words of the hash, then the offset minus [`KeyMap::before`]. A free slot has offset 0.
 type Slot = [u32; 4];
 
-/// Keys whose slots are fetched from memory together. One after the other, these fetches take two thirds of a pass.
+/// The slots of this many keys are loaded from memory together. Loading them one at a time takes
+/// two thirds of a pass.
 const KEYS_AT_ONCE: usize = 64;
 
 /// The hash of a key, and the first slot in which the key may be.
@@ -38,7 +40,7 @@ pub struct KeyMap {
     slots: Vec<Slot>,
     len: usize,
     len_max: usize,
-    /// The offset before the first one that was put.
+    /// The offset before the first record in the map. Slots store their offsets relative to it.
     before: Offset,
 }
 
@@ -46,7 +48,8 @@ impl KeyMap {
     /// Bytes of a slot.
     pub const SLOT_BYTES: usize = size_of::<Slot>();
 
-    /// A map for up to `keys_max` keys, as far as they fit `load_factor` of `bytes_max`. It always takes one key.
+    /// A map for up to `keys_max` keys, limited to `load_factor` of `bytes_max`. The map always has
+    /// room for one key.
     pub fn new(keys_max: u64, bytes_max: usize, load_factor: f64, secret: [u8; 16]) -> Self {
         let slots_max = (bytes_max / Self::SLOT_BYTES).clamp(2, u32::MAX as usize);
         let len_max = ((slots_max as f64 * load_factor) as usize).clamp(1, slots_max - 1);
@@ -118,7 +121,7 @@ impl KeyMap {
         self.len
     }
 
-    /// Whether it has no key.
+    /// Whether the map has no key.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -131,7 +134,7 @@ impl KeyMap {
         }
     }
 
-    /// The key's slot, or the free one that it would get. One slot is always free.
+    /// The key's slot, or the free slot that the key would get. One slot is always free.
     fn find(&self, key: Key) -> usize {
         let mut at = key.first_slot as usize;
         let [a, b, c] = key.hash;

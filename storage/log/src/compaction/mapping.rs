@@ -1,7 +1,7 @@
 //! The first stage of a pass: finds the last offset of each key among the dirty records.
 //!
-//! Markers and aborted records never enter the map. When the map is full, the pass ends at that record, also inside of a
-//! batch: so each pass advances, however small the map is.
+//! Markers and aborted records never enter the map. When the map is full, the pass ends at that
+//! record, even inside a batch. So each pass advances, however small the map is.
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow;

@@ -13,11 +13,13 @@ use crate::transactions::AbortedTransaction;
 
 /// A part of a pass that reads batches, in log order.
 pub trait Stage {
-    /// The next batches are those of `span`. `aborted` are the aborted transactions that reach into it, from the log start on.
-    /// The log start may rise during a pass, and the segments below it are then left out.
+    /// Announces that the next batches belong to `span`. `aborted` lists the aborted transactions
+    /// that overlap the span, from the log start on. The log start may rise during a pass. The
+    /// segments below it are then skipped.
     fn begin_segment(&mut self, span: &Span, log_start: Offset, aborted: Vec<AbortedTransaction>);
 
-    /// Takes a whole batch with a correct checksum. `is_last`: no batch follows in its segment.
+    /// Takes a whole batch with a correct checksum. `is_last` is true for the last batch of a
+    /// segment.
     fn batch(
         &mut self,
         header: &BatchHeader,
@@ -29,11 +31,11 @@ pub trait Stage {
 /// Why [`SpanReader::feed`] returned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fed {
-    /// It needs a window of at least this many bytes from [`SpanReader::position`].
+    /// The reader needs a window of at least this many bytes from [`SpanReader::position`].
     More(usize),
     /// The stage has seen all batches of the segment.
     End,
-    /// The stage wants no more.
+    /// The stage wants no more batches.
     Stopped,
 }
 
@@ -84,7 +86,7 @@ impl SpanReader {
                     continue;
                 }
                 Step::End(End::Clean) if self.is_at_end() => return Ok(Fed::End),
-                // Zeros before the end may have been batches.
+                // Zeros before the segment's end may be lost batches.
                 Step::Batch(_) | Step::End(End::Clean) => End::Invalid,
                 Step::End(found) => found,
             };

@@ -1,8 +1,10 @@
-//! The names that a cleaned segment has on its way into a log, and how a start ends a swap that a crash interrupted.
+//! The temporary names of a cleaned segment, and how startup finishes a swap that a crash
+//! interrupted.
 //!
-//! The names and the rule are Apache Kafka's, so each can finish a swap of the other. A cleaned segment is written as
-//! `*.cleaned`. Its files are then renamed to `*.swap`. The swap counts once no `*.cleaned` file is left at or below its base
-//! offset. From then on it is always finished: the files that it replaces are removed, and it gets their names.
+//! The names and the rule are Apache Kafka's, so Kafka and Flowstone can finish each other's swaps.
+//! A cleaned segment is written as `*.cleaned`. Its files are then renamed to `*.swap`. The swap is
+//! committed once no `*.cleaned` file is left at or below its base offset. A committed swap is
+//! always finished: the old files are removed, and the cleaned segment gets their names.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -16,24 +18,25 @@ pub fn cleaned_file(base: Offset, kind: FileKind) -> String {
     segment_file(base, kind) + CLEANED
 }
 
-/// Its name while it waits for its place.
+/// The name of a cleaned segment's file until it replaces the old files.
 pub fn swap_file(base: Offset, kind: FileKind) -> String {
     segment_file(base, kind) + SWAP
 }
 
-/// The files of compactions that did not end.
+/// The files of interrupted compactions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Unfinished {
-    /// `*.swap` files that do not count. They must be removed, durably, before `cleaned`: they would count afterwards.
+    /// The `*.swap` files of uncommitted swaps. They must be removed durably before `cleaned`.
+    /// Otherwise their swaps would look committed.
     pub abandoned: Vec<String>,
     /// `*.cleaned` files.
     pub cleaned: Vec<String>,
-    /// `*.swap` files that count.
+    /// The `*.swap` files of committed swaps.
     pub swaps: Vec<(Offset, FileKind)>,
 }
 
 impl Unfinished {
-    /// Finds them among the names in a partition's directory.
+    /// Finds these files among the names in a partition's directory.
     pub fn among<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
         let names: Vec<&str> = names.into_iter().collect();
         let with_suffix = |suffix: &'static str| {

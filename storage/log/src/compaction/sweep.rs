@@ -1,7 +1,8 @@
 //! The second stage of a pass: decides what stays of each batch, and builds the cleaned segments.
 //!
-//! A group of one segment is only examined at first. At the first change, the reader is stopped, and the group is read again
-//! for its cleaned segment. So a segment in which nothing changes is not written.
+//! A group of one segment is first read without any output. At the first change, the reader stops,
+//! and the group is read again to build its cleaned segment. So a segment without changes is not
+//! rewritten.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -18,7 +19,7 @@ use crate::producers::LastBatches;
 use crate::segment::Active;
 use crate::transactions::AbortedTransaction;
 
-/// What a pass goes by, beside the keys.
+/// The inputs of a pass, besides the keys.
 pub struct Rules {
     /// `delete.retention.ms`.
     pub delete_retention_ms: i64,
@@ -26,8 +27,9 @@ pub struct Rules {
     pub index_interval_bytes: u32,
     /// `segment.bytes`.
     pub segment_bytes: u32,
-    /// Tombstones and markers below this offset may be removed after their delete horizon: every replica has them. It is not
-    /// above the first dirty offset, so a replica that copies this log during the pass gets no record that they have replaced.
+    /// Every replica has the tombstones and markers below this offset, so they may be removed after
+    /// their delete horizon. The offset is not above the first dirty offset. So a replica that
+    /// copies this log during the pass gets no record that they have replaced.
     pub expirable_below: Offset,
     /// The batches that tell a new replica the state of the producers.
     pub last_batches: LastBatches,
@@ -42,15 +44,15 @@ pub struct SweepTime {
     pub wall: Timestamp,
 }
 
-/// A piece of what a group becomes.
+/// One piece of a group's output.
 pub enum Cleaned {
     /// The next batch of the cleaned segment.
     Batch(Bytes),
     /// The cleaned segment is full.
     Roll {
-        /// That segment.
+        /// The full segment.
         full: Box<Active>,
-        /// The base offset of the one that gets the next batches.
+        /// The base offset of the next cleaned segment.
         next: Offset,
     },
 }
@@ -61,7 +63,7 @@ pub struct Sweep {
     /// The first offset that `keys` does not cover. Records from here on stay.
     end: Offset,
     rules: Rules,
-    /// It reads only the segments with expired tombstones or markers.
+    /// Whether the sweep reads only the segments with expired tombstones or markers.
     only_expires: bool,
     /// Where a later pass can remove something, in the groups before the current one.
     horizons: Vec<Horizon>,
@@ -78,7 +80,7 @@ pub struct Sweep {
     cleaned_end: Offset,
     /// The size at which a cleaned segment is full. Delete horizons or another compressor can make a group grow.
     bytes_max: u64,
-    /// What the shell has not taken yet.
+    /// The output that the shell has not taken yet.
     output: Vec<Cleaned>,
 }
 
@@ -88,10 +90,12 @@ struct Progress {
     /// Producers whose next marker stays, because a producer snapshot has their transaction open. A recovery from that
     /// snapshot would otherwise never see the transaction end.
     pinned: BTreeSet<i64>,
-    /// Those of the current group, below [`Rules::expirable_below`] and from there on. So neither is due right after the pass.
+    /// The horizons of the current group: one below [`Rules::expirable_below`], and one from that
+    /// offset on. They are separate so that neither is due right after the pass.
     horizons: [Option<Horizon>; 2],
     expired_below: Offset,
-    /// The highest leader epoch so far. Nothing precedes epoch 0, so nobody asks where that begins.
+    /// The highest leader epoch so far. No epoch precedes epoch 0, so no replica asks where epoch 0
+    /// begins.
     leader_epoch: LeaderEpoch,
 }
 
@@ -104,7 +108,7 @@ struct Kept {
     has_tombstones: bool,
 }
 
-/// What becomes of a batch.
+/// What the sweep does with a batch.
 enum Verdict {
     Keep,
     Replace(Bytes),
@@ -112,7 +116,8 @@ enum Verdict {
 }
 
 impl Sweep {
-    /// Follows a mapping that has ended. The first group must begin with the segment of the log start.
+    /// Creates the sweep for a finished mapping. The first group must begin with the segment that
+    /// has the log start offset.
     pub fn new(mapping: Mapping, rules: Rules) -> Self {
         assert!(rules.expirable_below <= mapping.first_dirty);
         Self {
@@ -171,7 +176,8 @@ impl Sweep {
         self.output.clear();
     }
 
-    /// The offset after the last expired tombstone or marker that the cleaned segments lack so far. 0 if there is none.
+    /// The offset after the last expired tombstone or marker that the sweep has removed so far. 0
+    /// if there is none.
     pub const fn expired_below(&self) -> Offset {
         self.progress.expired_below
     }
@@ -181,7 +187,7 @@ impl Sweep {
         self.end
     }
 
-    /// What has become of the batches since the last call.
+    /// Takes the output that was built since the last call.
     pub fn take_output(&mut self) -> Vec<Cleaned> {
         core::mem::take(&mut self.output)
     }
@@ -219,7 +225,7 @@ impl Sweep {
                 let selection =
                     Selection::new(batch, &Limits::default(), |_| bits.next() == Some(1));
                 let selection = selection.map_err(&unreadable)?;
-                // The time of a tombstone begins when the older records of its key are gone.
+                // A tombstone's retention time begins when the older records of its key are gone.
                 let expires = selection.has_tombstones() && header.last_offset() < self.end;
                 return self.rewrite(header, &selection, expires);
             }
@@ -356,7 +362,7 @@ impl Stage for Sweep {
         if cleaned.bytes > 0 && cleaned.bytes + batch.len() as u64 > self.bytes_max {
             let next = self.cleaned_end;
             let mut full = Box::new(core::mem::replace(cleaned, Active::new(next, self.now.wall)));
-            // If this batch is an abort marker, its entry goes with it.
+            // If this batch is an abort marker, its index entry moves to the new segment too.
             cleaned.aborted = full.aborted.split_off(next);
             self.output.push(Cleaned::Roll { full, next });
         }

@@ -1,4 +1,5 @@
-//! The file that says which tombstones a log lacks. It has the form of Kafka's checkpoints, with one entry of two numbers.
+//! The file that records which tombstones were removed from a log. It has the form of Kafka's
+//! checkpoints, with one entry of two numbers.
 
 use alloc::format;
 use alloc::string::String;

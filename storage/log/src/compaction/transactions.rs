@@ -1,7 +1,8 @@
 //! Follows transactions through a pass: which batches were aborted, and which markers still have batches before them.
 //!
-//! A pass reads below [`crate::Log::decided_below`] only. So a transactional batch that the transaction indexes do not name was
-//! committed. Markers are checked against that, because a wrong index would make aborted records replace committed ones.
+//! A pass reads below [`crate::Log::decided_below`] only. So a transactional batch that is in no
+//! transaction index was committed. Markers are checked against the indexes, because a wrong index
+//! would make aborted records replace committed ones.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -19,17 +20,20 @@ pub(super) struct Transactions {
     log_start: Offset,
     /// The aborted transactions of the current segment, by producer id and the offset of the marker.
     aborted: BTreeMap<(i64, Offset), AbortedTransaction>,
-    /// Producers with a batch since their last marker. The outcome by the index, if such a batch had readable records.
+    /// The producers with a batch since their last marker. If such a batch had readable records,
+    /// the value is the transaction's outcome according to the index.
     open: BTreeMap<i64, Option<ControlType>>,
-    /// If earlier segments were skipped: the producers with a marker since. All others may have batches there.
+    /// If earlier segments were skipped: the producers with a marker since the skip. All other
+    /// producers may have batches in the skipped segments.
     ended_since_skip: Option<BTreeSet<i64>>,
 }
 
 /// What a control batch is.
 pub(super) enum Control {
-    /// A marker with batches of its transaction before it, and its entry in the index if it aborts them.
+    /// A marker that still has batches of its transaction before it. An abort marker comes with its
+    /// entry in the transaction index.
     Needed(Option<AbortedTransaction>),
-    /// A marker without any.
+    /// A marker whose transaction has no batches left.
     Unneeded,
     /// A batch whose marker Apache Kafka has removed.
     Empty,
@@ -45,7 +49,7 @@ impl Transactions {
 
     pub fn begin_segment(&mut self, log_start: Offset, aborted: Vec<AbortedTransaction>) {
         if core::mem::replace(&mut self.log_start, log_start) < log_start {
-            // Their markers may have been deleted unread.
+            // The markers of the open transactions may have been deleted before they were read.
             self.open.values_mut().for_each(|outcome| *outcome = None);
         }
         self.aborted = aborted.into_iter().map(|it| ((it.producer.0, it.last), it)).collect();

@@ -1,14 +1,15 @@
-//! The state of one journal: which file takes the next frames, which logs each file has, and when a file is used again.
+//! The state of one journal: which file takes the next frames, which logs each file has, and when a
+//! file is reused.
 //!
 //! Pure. The shell asks for room and reports the end of each write. It gets the position of each
 //! append, the acknowledgements (`books/appends.rs`), and all other work as an [`Effect`].
 //!
-//! The files are used in turn. When half of the journal is used, it gets another file, or its full
-//! files are *emptied*: their batches are flushed in their segments (`books/reuse.rs`).
+//! The files are used in turn. When half of the journal is used, the journal gets another file, or
+//! its full files are *emptied*: their batches are flushed in their segments (`books/reuse.rs`).
 //!
 //! Invariants, asserted where they could break:
 //! - A file is used again only after all its writes have ended, and its batches are flushed in their segments.
-//! - Only appends overlap in a file. Any other write has its file alone.
+//! - Only appends overlap in a file. Any other write is the file's only write in flight.
 //! - A replay never undoes a truncation or a deletion (`books/pages.rs`).
 
 mod appends;
@@ -33,8 +34,8 @@ pub use appends::{Append, Outcome, Part, Placing, Size};
 pub use reuse::Clearing;
 
 const PAGE: u64 = FRAME_ALIGN_BYTES as u64;
-/// This many groups go to their segments before the journal is created, because a node without load
-/// needs none.
+/// This many group commits go to their segments before the journal is created, because a node
+/// without load needs no journal.
 const GROUPS_BEFORE: u32 = 8;
 /// After a full disk, the journal waits this long before it makes a file, or uses a file whose write has failed.
 pub const FULL_DISK_PAUSE: Duration = Duration::from_mins(1);
@@ -59,7 +60,7 @@ pub enum Effect {
     Settle(usize),
     /// Write the first frame of a new use, and call [`Books::begun`] or [`Books::reuse_failed`].
     Reuse(usize),
-    /// Call [`Books::watch_idle`] after each pause, until it returns `false`.
+    /// Call [`Books::watch_idle`] after each pause, until that call returns `false`.
     WatchIdle,
 }
 
@@ -71,7 +72,7 @@ pub struct Books<L> {
     current: usize,
     groups: u32,
     demand: Demand,
-    /// Whether the last group has fitted into the journal.
+    /// Whether the last group fit into the journal.
     had_room: bool,
     /// The bytes of all groups that have asked for room.
     offered_bytes: u64,
@@ -83,7 +84,7 @@ pub struct Books<L> {
     /// Deleted logs whose records a file still has, by partition.
     deleted: BTreeMap<PartitionId, u64>,
     appends: Appends,
-    /// A file has at most one effect here, and the whole journal two more.
+    /// This queue holds at most one effect for each file, and two more for the whole journal.
     effects: VecDeque<Effect>,
     /// Whether the journal takes no more frames, because a write has failed or the store is closing.
     is_closed: bool,
@@ -101,9 +102,10 @@ struct File<L> {
     position: u64,
     /// The file's size. It is 0 once the file has given its space back.
     bytes: u64,
-    /// The end of the frames of this use and of earlier ones. Zeros follow.
+    /// The end of all frames, including those of earlier uses. Only zeros follow.
     used: u64,
-    /// The logs that a frame of this use may have. Frames whose write has failed count too.
+    /// The logs that may have entries in the frames of this use. Frames whose write has failed
+    /// count too.
     logs: BTreeMap<u64, Journaled<L>>,
     /// The write of one page that is in flight.
     page: Option<Page>,
@@ -121,10 +123,10 @@ struct File<L> {
     is_awaited: bool,
 }
 
-/// What a file has of one log.
+/// Describes one log's batches in a file.
 #[derive(Clone, Debug)]
 struct Journaled<L> {
-    /// `None` once the log is deleted. It needs no flush then, and the file must not keep it in memory.
+    /// `None` once the log is deleted. A deleted log needs no flush, and must not stay in memory.
     log: Option<L>,
     oldest_segment: Offset,
     /// The offset after the log's last batch in this file.
@@ -166,7 +168,7 @@ impl<L> Books<L> {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
-    /// The bytes of all groups that have asked for room, also of those that have got none.
+    /// The bytes of all groups that have asked for room, including those that got no room.
     pub const fn offered_bytes(&self) -> u64 {
         self.offered_bytes
     }
@@ -176,7 +178,7 @@ impl<L> Books<L> {
         self.appended_bytes
     }
 
-    /// Whether the last group has fitted into the journal.
+    /// Whether the last group fit into the journal.
     pub const fn had_room(&self) -> bool {
         self.had_room
     }
@@ -186,7 +188,7 @@ impl<L> Books<L> {
         self.is_closed
     }
 
-    /// Takes no more frames.
+    /// Closes the journal, so that it takes no more frames.
     pub const fn close(&mut self) {
         self.is_closed = true;
     }
@@ -225,8 +227,9 @@ impl<L> Books<L> {
         !self.is_closed && now >= self.grow_at
     }
 
-    /// Adds a file of `bytes` whose first frame is durable. Returns its index. That may be the
-    /// index of a file that has given its space back, which the shell then removes.
+    /// Adds a file of `bytes` whose first frame is durable, and returns its index. The new file may
+    /// take the index of a file that has given its space back. The shell then removes that old
+    /// file.
     pub fn add_file(&mut self, bytes: u64, generation: u64) -> usize {
         assert!(self.is_growing, "only a journal that grows gets a file");
         let made = File::new(bytes, generation);
@@ -279,7 +282,8 @@ impl<L> Books<L> {
         fits
     }
 
-    /// Stays in the current file if `bytes` fit, or goes on to the next free file that takes them. Returns whether they fit.
+    /// Stays in the current file if `bytes` fit there. Otherwise moves to the next free file with
+    /// enough room. Returns whether a file has room.
     fn choose_file(&mut self, bytes: u64) -> bool {
         let chosen = (self.current..self.files.len()).chain(0..self.current).find(|at| {
             let file = &self.files[*at];
@@ -290,7 +294,7 @@ impl<L> Books<L> {
         chosen.is_some()
     }
 
-    /// The bytes that take no frames. Files that are being emptied count as free.
+    /// The bytes that are not available for new frames. Files that are being emptied count as free.
     fn used_bytes(&self) -> u64 {
         let used = |(at, file): (usize, &File<L>)| match at {
             _ if file.phase != Phase::InUse || !file.is_used() => 0,
@@ -300,7 +304,7 @@ impl<L> Books<L> {
         self.files.iter().enumerate().map(used).sum()
     }
 
-    /// Asks for another file if the load needs one. Returns whether one is being made.
+    /// Asks for another file if the load needs one. Returns whether a file is being made.
     fn grow(&mut self, now: Instant) -> bool {
         let logs = self.files.iter().map(|file| file.logs.len()).max().unwrap_or(0);
         if !self.is_growing && self.bytes() < self.demand.bytes(logs) && self.may_grow(now) {
@@ -310,7 +314,7 @@ impl<L> Books<L> {
         self.is_growing
     }
 
-    /// Begins whatever has waited for the end of a file's writes.
+    /// Begins the work that was waiting for this file's writes to end.
     fn advance(&mut self, at: usize) {
         let file = &self.files[at];
         if file.page.is_some() || file.phase == Phase::Beginning || self.appends.are_in(at) {

@@ -1,5 +1,5 @@
-//! The journal's checksum, CRC-32C. A record batch has such a checksum of most of its bytes, so the
-//! journal does not read those bytes again.
+//! The journal's checksum, CRC-32C. A record batch already has a CRC-32C of most of its bytes, so
+//! the journal does not read those bytes again.
 //!
 //! A CRC is the remainder of a polynomial. For bytes A and B, CRC(A B) is CRC(A) times x to the power of
 //! B's bits, plus CRC(B). Polynomials are reflected here, as in the CRC: the highest bit is x⁰.
@@ -7,7 +7,7 @@
 
 use flowstone_batch::BatchHeader;
 
-/// A smaller batch is read again, because that takes less time than to reuse its checksum.
+/// A smaller batch is read again, because that is faster than reusing its checksum.
 const REUSED_BYTES_MIN: usize = 640;
 /// The polynomial of CRC-32C, without x³².
 const POLYNOMIAL: u32 = 0x82f6_3b78;

@@ -1,5 +1,6 @@
-//! Frames of the first version of the format, which a process of an earlier build may have left: one checksum over all
-//! of a frame, and nothing that tells which append it is of. They are read, never written.
+//! Reads frames of version 1 of the format, which an earlier build may have left. Such a frame has
+//! one checksum over all its bytes, and does not identify its append. This version is never
+//! written.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -13,7 +14,7 @@ pub(super) const FRAME_HEAD_BYTES: usize = 8 + 4 + 4 + 8 + 8 + 4;
 /// Topic id, partition, segment, position, where the bytes are, how many, and the length of the topic's name.
 const ENTRY_HEAD_BYTES: usize = 16 + 4 + 8 + 8 + 4 + 4 + 2;
 
-/// Reads a whole frame; `None` where it is torn.
+/// Reads a whole frame; `None` if it is torn.
 pub(super) fn parse(frame: &[u8]) -> Option<Frame> {
     let expected = u32::from_be_bytes(*frame.get(8..)?.first_chunk()?);
     if checksum(&frame[12..]) != expected {

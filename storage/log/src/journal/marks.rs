@@ -1,7 +1,9 @@
-//! What a frame says of partitions, besides its entries. The marks follow the heads of the entries.
+//! Marks: facts about partitions that a frame records besides its entries. The marks follow the
+//! heads of the entries.
 //!
-//! Only frames with marks have version 3. So a release that does not know marks reads every other journal. Such a release takes a
-//! last frame with marks for a torn write, so a downgrade needs a clean stop.
+//! Only frames with marks have version 3. So a release that does not know marks can read any
+//! journal without marks. Such a release mistakes a last frame with marks for a torn write, so a
+//! downgrade needs a clean stop.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -13,26 +15,27 @@ use super::{FRAME_ALIGN_BYTES, FRAME_HEAD_BYTES, Frame, FrameEntry, Stamp, seal_
 pub(super) const MAGIC: [u8; 8] = *b"FSJRNL\0\x03";
 /// Bytes of a mark: topic id, partition, kind.
 pub const MARK_BYTES: usize = 16 + 4 + 1;
-/// The most marks of a frame of one page that has no entries.
+/// The most marks that fit into a one-page frame without entries.
 pub const MARKS_MAX: usize = (FRAME_ALIGN_BYTES - FRAME_HEAD_BYTES) / MARK_BYTES;
 
-/// What a frame says of one partition.
+/// A fact that a frame records about one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mark {
-    /// Its entries in the earlier frames of this file are void.
+    /// The partition's entries in the earlier frames of this file are void.
     Cut = 0,
-    /// It is being deleted. A replay does not create its directory for the earlier frames of this file.
+    /// The partition is being deleted. A replay does not create its directory for the earlier
+    /// frames of this file.
     Deleted = 1,
-    /// Its entries in this frame have [`Missing::Segment`].
+    /// The partition's entries in this frame have [`Missing::Segment`].
     NewSegment = 2,
-    /// Its entries in this frame have [`Missing::Directory`].
+    /// The partition's entries in this frame have [`Missing::Directory`].
     NewDirectory = 3,
 }
 
-/// What was not on stable storage yet when an entry was written. A replay creates it.
+/// The files that were not on stable storage yet when an entry was written. A replay creates them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Missing {
-    /// The segment's file was there.
+    /// Nothing: the segment's file was on stable storage.
     Nothing,
     /// The segment's file.
     Segment,
@@ -86,7 +89,7 @@ pub fn mark_frame(stamp: Stamp, marks: &[(PartitionId, Mark)]) -> Vec<u8> {
 
 /// Applies the marks of a file's frames to their entries.
 pub(super) fn apply(frames: &mut [(u64, Frame)]) {
-    // Of each partition, the strongest mark in the later frames.
+    // For each partition, the strongest mark in the later frames.
     let mut later = BTreeMap::new();
     let partition = |entry: &FrameEntry| PartitionId { topic: entry.topic_id, index: entry.index };
     for (_, Frame { entries, marks, .. }) in frames.iter_mut().rev() {

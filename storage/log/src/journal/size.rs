@@ -1,7 +1,7 @@
 //! Decides how large the journal of a shard gets.
 //!
-//! A journal costs its size in zeros once. Reusing half of it costs a flush of each log in it. So it doubles until those
-//! flushes are rare, and no further.
+//! A journal is filled with zeros once. Reusing half of it costs one flush for each log in it. So
+//! the journal doubles until those flushes are rare, and no further.
 
 use core::time::Duration;
 
@@ -13,11 +13,13 @@ const FIRST_FILE_BYTES: u64 = 1 << 20;
 const SHARD_BYTES_MIN: u64 = 4 << 20;
 /// A larger journal would only make the replay after a crash longer.
 const SHARD_BYTES_MAX: u64 = 256 << 20;
-/// With this much for each log, there is one flush for 128 of the smallest commits.
+/// The journal's size for each log. At this size, a log needs one flush for 128 of the smallest
+/// commits.
 const LOG_BYTES: u64 = 1 << 20;
-/// Half of the journal takes the frames of this time.
+/// Half of the journal must hold the frames that arrive in this time.
 const HALF_LASTS: Duration = Duration::from_secs(1);
-/// The journals take one in this many bytes of their volume at most, or `SMALL_VOLUME_BYTES`.
+/// The journals take at most the volume's size divided by this number, or `SMALL_VOLUME_BYTES` if
+/// that is more.
 const VOLUME_SHARE: u64 = 20;
 const SMALL_VOLUME_BYTES: u64 = 64 << 20;
 
@@ -30,7 +32,7 @@ pub struct Demand {
 }
 
 impl Demand {
-    /// Counts the frames of a commit, also if they do not fit.
+    /// Counts the frames of a commit, even if they do not fit.
     pub fn add(&mut self, bytes: u64, now: Instant) {
         if now >= self.window_ends {
             self.window_ends = now.after(HALF_LASTS);
@@ -46,8 +48,8 @@ impl Demand {
     }
 }
 
-/// The space for the journals of one log directory. Half of it is divided evenly among the shards, so a shard that gets its
-/// load late has a journal too. The other half is common.
+/// The space for the journals of one log directory. Half of it is divided evenly among the shards,
+/// so a shard that gets its load late has a journal too. All shards share the other half.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     own_bytes: u64,

@@ -3,20 +3,21 @@
 //! Pure: the caller reads the file where [`Walk::at`] says. An append is one write of one or more frames. Several appends
 //! may be in flight, and a power cut may leave any part of each.
 //!
-//! Invariants: a frame that a later append of the same use counts as durable is returned, or reported as lost. The other frames
-//! are returned up to the first one that is not whole. The rest is torn and was not acknowledged, even where it is whole.
+//! Invariants: a frame that a later append of the same use counts as durable is returned, or
+//! reported as lost. The other frames are returned up to the first one that is not whole. The rest
+//! is torn and was not acknowledged, even if it is whole.
 
 use alloc::vec::Vec;
 
 use super::{FRAME_ALIGN_BYTES, FRAME_BYTES_MAX, Frame, marks};
 
-/// A walk under way.
+/// The state of a walk through one file.
 #[derive(Default)]
 pub struct Walk {
     at: u64,
     number: u64,
     generation: Option<u64>,
-    /// So many frames were on stable storage before an append of which something was found.
+    /// This many frames were on stable storage, according to the stamps found so far.
     settled: u64,
     seen: Vec<Seen>,
 }
@@ -24,7 +25,7 @@ pub struct Walk {
 struct Seen {
     at: u64,
     number: u64,
-    /// `None` where no frame was found.
+    /// `None` if no frame was found.
     frame: Option<Frame>,
 }
 
@@ -33,14 +34,16 @@ struct Seen {
 pub enum Next {
     /// Read at [`Walk::at`].
     Read,
-    /// Look at [`Walk::places_behind`] for a frame that [`Walk::behind`] takes; where there is none, this was the end.
+    /// Search [`Walk::places_behind`] for a frame that [`Walk::behind`] accepts. If there is none,
+    /// the walk has ended.
     Look,
 }
 
-/// What a file brings.
+/// The result of a walk through a file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Contents {
-    /// Its frames that count, with their positions, and without void entries. Entries that are not whole were on stable storage, and are lost.
+    /// The valid frames with their positions, without void entries. An entry that is not whole was
+    /// on stable storage, and is lost.
     pub frames: Vec<(u64, Frame)>,
     /// Position of a durable frame that cannot be read: the logs of its batches are unknown.
     pub lost: Option<u64>,
@@ -52,7 +55,7 @@ impl Walk {
         self.at
     }
 
-    /// Takes what is there: a frame, if it is one.
+    /// Takes the frame that was read at the current position, or `None` if there is no frame.
     pub fn found(&mut self, frame: Option<Frame>) -> Next {
         let frame = frame.filter(|frame| frame.stamp.number == self.number);
         match (self.generation, frame) {
@@ -65,7 +68,7 @@ impl Walk {
                 self.take(frame);
                 Next::Read
             }
-            // The frame that a use begins with brings nothing: the one behind it tells as well which use it is.
+            // The first frame of a use has no entries, and the second frame identifies the use too.
             (None, _) if self.at == 0 => {
                 self.at = FRAME_ALIGN_BYTES as u64;
                 self.number = 1;
@@ -78,19 +81,21 @@ impl Walk {
         }
     }
 
-    /// Where to look behind a missing frame, in a file of `len` bytes: as far as one frame may reach. Without its first frames, a
-    /// file counts as unused only if it has no frame anywhere.
+    /// The positions to search after a missing frame, in a file of `len` bytes. They reach as far
+    /// as the largest frame. If the first frames are missing, the whole file is searched: it counts
+    /// as unused only if it has no frame anywhere.
     pub fn places_behind(&self, len: u64) -> impl Iterator<Item = u64> + use<> {
         let from = self.at + FRAME_ALIGN_BYTES as u64;
         let to = self.generation.map_or(len, |_| len.min(from + FRAME_BYTES_MAX as u64));
         (from..to).step_by(FRAME_ALIGN_BYTES)
     }
 
-    /// Takes a frame that was found at `at`, behind one that is not there; whether it is of this use, and the walk goes on behind
-    /// it.
+    /// Takes a frame that was found at `at`, after a missing frame. Returns whether the frame
+    /// belongs to this use. If so, the walk continues after it.
     pub fn behind(&mut self, at: u64, frame: Frame) -> bool {
         let is_later = at > self.at && frame.stamp.number > self.number;
-        // Each use overwrites the file from its start, so the first frame that is left is of the latest use.
+        // Each use overwrites the file from its start, so the first remaining frame belongs to the
+        // latest use.
         let generation = frame.stamp.generation;
         if !is_later || *self.generation.get_or_insert(generation) != generation {
             return false;
@@ -110,7 +115,7 @@ impl Walk {
         self.seen.push(Seen { at, number, frame: Some(frame) });
     }
 
-    /// What counts of all that was found.
+    /// Ends the walk, and returns the valid frames.
     pub fn end(self) -> Contents {
         let mut contents = Contents::default();
         for Seen { at, number, frame } in self.seen {

@@ -29,7 +29,7 @@ impl Log {
         })
     }
 
-    /// Puts cleaned segments in the place of their group.
+    /// Replaces a group of segments with its cleaned segments.
     pub fn replace(&mut self, group: &[Span], cleaned: &[Segment]) {
         assert!(self.has_spans(group), "nothing changes a group during its swap");
         assert_eq!(group[0].segment.base, cleaned[0].base);

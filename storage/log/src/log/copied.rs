@@ -1,7 +1,8 @@
-//! Batches that a leader has placed: they keep their offsets and epochs.
+//! Appends batches that were copied from a leader. They keep their offsets and epochs.
 //!
-//! Separate because nothing is decided about them. Their producers are followed and never refused, and offsets may be
-//! missing between two batches, where the leader's log was compacted.
+//! This module is separate because the leader has already accepted these batches. They update the
+//! producer state, but that state never refuses them. Offsets may be missing between two batches if
+//! the leader's log was compacted.
 
 use bytes::Bytes;
 use flowstone_batch::BatchHeader;
@@ -10,10 +11,10 @@ use flowstone_types::{Offset, Timestamp};
 use super::{Log, Sealed};
 use crate::segment::Active;
 
-/// Why a batch of a leader cannot be in this log.
+/// Why a leader's batch cannot be appended to this log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotCopied {
-    /// It begins before the log's end.
+    /// The batch begins before the log's end.
     #[error("the batch begins at offset {base}, but the log ends at {end}")]
     Behind {
         /// Its base offset.
@@ -21,12 +22,12 @@ pub enum NotCopied {
         /// The log's end.
         end: Offset,
     },
-    /// Its last offset is below its first one, or is the last one that there is.
+    /// The batch's last offset is below its first offset, or is `i64::MAX`.
     #[error("the batch at offset {base} has an invalid lastOffsetDelta ({delta})")]
     Offsets {
         /// Its base offset.
         base: Offset,
-        /// Its last offset less its base offset.
+        /// Its last offset minus its base offset.
         delta: i32,
     },
 }
@@ -36,14 +37,16 @@ pub enum NotCopied {
 pub enum Segments {
     /// Nothing: the batch is in the active one.
     Same,
-    /// A segment ended before the batch, to be stored.
+    /// A segment was rolled before the batch. The caller must store it.
     Ended(Sealed),
-    /// The active segment had no batches. It begins here instead: its indexes could not hold the batch's offsets.
+    /// The active segment had no batches, and its indexes could not hold the batch's offsets. So
+    /// the segment now begins at this offset.
     Moved(Offset),
 }
 
 impl Log {
-    /// Places a whole batch of a leader, whose checksum is right, where its header says.
+    /// Appends a leader's batch at the offsets in its header. The batch must be whole and have a
+    /// correct checksum.
     pub fn copy(
         &mut self,
         header: &BatchHeader,
@@ -72,12 +75,13 @@ impl Log {
         Ok(segments)
     }
 
-    /// Begins another segment where this batch must not be in the active one.
+    /// Begins another segment if this batch cannot go into the active one.
     fn make_room(&mut self, header: &BatchHeader, now: Timestamp) -> Segments {
         if !self.must_roll(header, now) {
             return Segments::Same;
         }
-        // At the log's end, so that no offset is missing between two segments, unless the batch is too far behind it.
+        // The new segment begins at the log's end, so that no offset is missing between two
+        // segments. If the batch is too far past that end, the segment begins at the batch.
         let next = Active::new(self.end, now);
         let base = if next.fits(header.last_offset()) { self.end } else { header.base_offset };
         if self.active.bytes == 0 {

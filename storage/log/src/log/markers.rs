@@ -1,8 +1,9 @@
 //! Markers, which end transactions, and the last stable offset (KIP-98).
 //!
-//! Invariant: a transaction counts as undecided until the high watermark has passed its marker. A marker above the high
-//! watermark may still be truncated, and the last stable offset would then go back. After a restart, the transaction indexes
-//! tell only of abort markers. Consumers need no more, but compaction does: see [`Log::decided_below`].
+//! Invariant: a transaction counts as undecided until the high watermark has passed its marker. A
+//! marker above the high watermark may still be truncated, and the last stable offset would then go
+//! back. After a restart, the transaction indexes list only abort markers. That is enough for
+//! consumers, but not for compaction: see [`Log::decided_below`].
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -14,7 +15,7 @@ use super::{Log, Placed, Refused};
 use crate::producers::{Marker, OpenTransaction};
 use crate::transactions::AbortedTransaction;
 
-/// What was open just before a marker.
+/// The transactions that were open just before a marker.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ended {
     pub marker: Offset,
@@ -25,7 +26,8 @@ pub(super) struct Ended {
 }
 
 impl Log {
-    /// Gives a marker its place. Returns its batch, which the caller stamps and writes there.
+    /// Assigns an offset and a position to a marker. Returns its batch, which the caller stamps and
+    /// writes there.
     pub fn append_marker(
         &mut self,
         marker: &Marker,
@@ -44,7 +46,8 @@ impl Log {
         Ok((batch, placed))
     }
 
-    /// Notes what is open, if this batch is a marker. The producers are told of the batch afterwards.
+    /// Notes the open transactions, if this batch is a marker. Call this before the producer state
+    /// gets the batch.
     pub(super) fn note_ended(&mut self, header: &BatchHeader) {
         if header.attributes.is_control()
             && let Some(oldest) = self.producers.first_open()
@@ -71,10 +74,12 @@ impl Log {
             .map(|first| first.max(self.start))
     }
 
-    /// Takes the offsets of a leader whose log does not diverge from this one. A leader that began at its log start lacks the
-    /// transactions whose records were all deleted before. If such a transaction hangs, nobody can find and abort it.
+    /// Notes the offsets of a leader whose log does not diverge from this one. A leader whose
+    /// replica began at the log start offset does not know the transactions whose records were all
+    /// deleted before. If such a transaction hangs, nobody can find and abort it.
     pub fn follow_stable(&mut self, start: Offset, stable: Offset, high_watermark: Offset) {
-        // A leader that knew of it would hold its last stable offset at `start`, until a marker is below the high watermark.
+        // A leader that knew this transaction would hold its last stable offset at `start`, until a
+        // marker is below the high watermark.
         if self.producers.first_open().is_some_and(|first| first < start)
             && stable > start
             && self.end >= high_watermark
@@ -84,7 +89,9 @@ impl Log {
         }
     }
 
-    /// Not before this log has deleted their records too. If it led meanwhile, consumers would take them for committed.
+    /// Forgets the transactions that the leader does not know, but only after this log has deleted
+    /// their records too. Otherwise, if this replica became the leader, consumers would read those
+    /// records as committed.
     pub(super) fn forget_lacked(&mut self) {
         self.producers.forget_transactions_below(self.lacked_below.min(self.start));
     }

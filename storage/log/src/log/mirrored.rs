@@ -1,7 +1,7 @@
 //! The leader's log of a mirror topic: which batches of the source it takes, and the batches that promote it.
 //!
-//! Invariant: an offset is missing only if the mirror saw it missing in the source. A write names the offset from which
-//! its batches were read, so a write that has overtaken a lost one is refused.
+//! Invariant: an offset is missing here only if it was missing in the source. A write names the
+//! offset from which its batches were read, so a write that has overtaken a lost one is refused.
 
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -1,6 +1,7 @@
 //! Ends the active segment before the batches that wait for their write.
 //!
-//! On a full disk, these batches wait for space. A segment that ends behind them cannot be deleted before they are written.
+//! On a full disk, these batches wait for space. A segment that ends after them cannot be deleted
+//! before they are written.
 
 use flowstone_batch::BatchHeader;
 use flowstone_types::Timestamp;
@@ -13,7 +14,8 @@ impl Log {
     /// Ends the active segment before `last`, its last batches, which become the first batches of the next segment. Returns
     /// `None`, and changes nothing, if there is no earlier batch in the segment or if `last` has the promotion of a mirror topic.
     ///
-    /// Use this only for a segment that is deleted next: its largest timestamp may be one of `last`.
+    /// Use this only for a segment that is deleted next: its largest timestamp may come from a
+    /// batch of `last`.
     pub fn roll_before(&mut self, last: &[BatchHeader], now: Timestamp) -> Option<Sealed> {
         let next = last.first()?.base_offset;
         let moved: u64 = last.iter().map(|header| header.total_len() as u64).sum();

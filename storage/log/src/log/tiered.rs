@@ -13,8 +13,8 @@ use crate::segment::Segment;
 
 /// The part of a log that has no local segments: the file [`crate::names::TIERED`].
 ///
-/// A release without tiered storage takes the local start for the log start, and drops the epochs before it. It ignores this
-/// file, so the next upgrade restores both.
+/// A release without tiered storage treats the local start as the log start, and drops the epochs
+/// before it. That release ignores this file, so the next upgrade restores both.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RemotePart {
     /// The log start offset.
@@ -47,8 +47,9 @@ impl RemotePart {
         (start.min(end) >= Offset::ZERO).then_some(Self { start, end, epochs })
     }
 
-    /// The log start offset, if the checkpoint says `stored` and the first segment is at `first_base`. A stored start among
-    /// the local segments is no deletion unless it is beyond this part.
+    /// The log start offset, if the checkpoint says `stored` and the first segment is at
+    /// `first_base`. A stored start inside the local segments means that records were deleted only
+    /// if it is past the end of this part.
     pub fn log_start(&self, stored: Offset, first_base: Offset) -> Offset {
         if (first_base..=self.end).contains(&stored) { self.start } else { stored.max(self.start) }
     }
@@ -65,13 +66,14 @@ impl Log {
         self.start < self.local
     }
 
-    /// Gives up the segments below `base`, which have copies. [`Log::expired`] then names them.
+    /// Raises the local start to `base`. The segments below it have copies in tiered storage.
+    /// [`Log::expired`] then returns those segments.
     pub fn advance_local_start(&mut self, base: Offset) {
         assert!(base <= self.active.base, "the active segment has no copy");
         self.local = self.local.max(base);
     }
 
-    /// Takes segments with all records that were only in tiered storage.
+    /// Prepends segments that have all the records that were only in tiered storage.
     pub fn prepend(&mut self, segments: &[Segment]) {
         let first = self.sealed.first().map_or(self.active.base, |segment| segment.base);
         assert!(segments.is_sorted_by(|a, b| a.base < b.base), "the segments are in order");
@@ -80,7 +82,8 @@ impl Log {
         self.local = self.start;
     }
 
-    /// Removes everything, and continues behind `part`, where the producers had this state.
+    /// Removes everything, and continues at the end of `part`. `producers` is the producer state at
+    /// that offset.
     pub fn start_behind(&mut self, part: RemotePart, producers: ProducerState, now: Timestamp) {
         self.start_at(part.end, part.start, now);
         self.local = part.end;
@@ -88,8 +91,9 @@ impl Log {
         self.producers = producers;
     }
 
-    /// When the first local record had arrived, if older records are in tiered storage. Those may have later timestamps than
-    /// a local segment, but they had all arrived by then.
+    /// The time by which the first local record had arrived, if older records are in tiered
+    /// storage. The older records may have later timestamps than a local segment, but they had all
+    /// arrived by this time.
     pub(super) fn remote_part_arrived(&self) -> Option<Timestamp> {
         let first = || self.sealed.iter().find(|segment| segment.base >= self.local);
         self.has_remote_part().then(|| first().map_or(self.active.created, |it| it.created))

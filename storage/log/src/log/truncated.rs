@@ -1,6 +1,8 @@
-//! A log that loses its newest batches, or all of them, because its leader does not have them.
+//! Truncation: a log removes its newest batches, or all batches, because its leader does not have
+//! them.
 //!
-//! Separate because only a follower does this. The shell finds what is left: it has the files.
+//! This module is separate because only a follower truncates. The shell has the files, so the shell
+//! finds the state that remains.
 
 use flowstone_types::{Offset, Timestamp};
 
@@ -10,8 +12,8 @@ use crate::producers::ProducerState;
 use crate::segment::{Active, Segment};
 
 impl Log {
-    /// Ends the log at `to`, which is below its end. `active` is what is left of the segment that held `to`,
-    /// `producers` the state at `to`.
+    /// Truncates the log to `to`, which is below its end. `active` is the rest of the segment that
+    /// held `to`. `producers` is the producer state at `to`.
     pub fn truncate(&mut self, to: Offset, active: Active, producers: ProducerState) {
         assert!(active.base <= to, "the segment held the new end");
         assert!(to < self.end, "there is something to remove");
@@ -27,7 +29,7 @@ impl Log {
         self.epochs.truncate_from_end(to);
     }
 
-    /// Begins an empty segment at the log's end; returns the one that ended, if it had batches.
+    /// Begins an empty segment at the log's end. Returns the previous segment, if it had batches.
     pub fn begin_segment(&mut self, now: Timestamp) -> Option<Sealed> {
         if self.active.bytes > 0 {
             return Some(self.roll(now));
@@ -41,8 +43,8 @@ impl Log {
         self.sealed.iter().rfind(|segment| segment.base < base).copied()
     }
 
-    /// Removes everything. The next batch gets `base`. The log starts at `log_start`, which may be inside of that
-    /// batch.
+    /// Removes everything. The next batch gets `base`. The log starts at `log_start`, which may be
+    /// inside that batch.
     pub fn start_at(&mut self, base: Offset, log_start: Offset, now: Timestamp) {
         self.sealed.clear();
         self.ended.clear();

@@ -1,4 +1,4 @@
-//! Finds how many bytes of reads a drive takes beside its commits.
+//! Finds how many bytes of reads a drive can have in flight without delaying its commits.
 //!
 //! The limit doubles after each round of commits that were as fast as usual, and halves when commits are delayed. A limit that
 //! reads have not reached proves nothing, and so does not rise.
@@ -16,7 +16,8 @@ use crate::scheduling::{ALONE_BYTES, BESIDE_COMMITS_BYTES, COMMITS_EXPECTED_FOR}
 const DOUBLINGS_MAX: u32 = (ALONE_BYTES / BESIDE_COMMITS_BYTES).ilog2();
 /// The commits of one round. At 20 commits a second, the limit doubles four times a second.
 const ROUND_COMMITS: u32 = 4;
-/// The limit may rise again at once after this many delayed commits. A single one may have any cause.
+/// The limit may rise again at once after this many delayed commits. A single delay may have any
+/// cause.
 const FREE_DELAYS: u64 = 2;
 /// Delayed commits beyond this number are forgotten.
 const COUNTED_DELAYS_MAX: u64 = 10;
@@ -41,9 +42,10 @@ pub(super) struct ReadLimit {
     settled_at: Instant,
     /// The end of the last commit.
     committed_at: Instant,
-    /// The end of the first commit after a time without any. Earlier commits may wait behind unlimited reads.
+    /// The end of the first commit after an idle time. Earlier commits may wait behind unlimited
+    /// reads.
     limited_since: Instant,
-    /// The average time of a commit beside the reads of the lowest limit.
+    /// The average time of a commit while reads run at the lowest limit.
     at_lowest: Option<Duration>,
     round: Round,
     /// Whether the limit has just risen, and no round has confirmed it yet.
@@ -64,7 +66,8 @@ impl ReadLimit {
         (BESIDE_COMMITS_BYTES << self.doublings) - BESIDE_COMMITS_BYTES
     }
 
-    /// Whether a commit that `began` then may have waited behind more reads than the lowest limit allows.
+    /// Whether a commit that started at `began` may have waited behind more reads than the lowest
+    /// limit allows.
     pub fn was_raised_at(&self, began: Instant) -> bool {
         self.doublings > 0 || began < self.settled_at
     }
@@ -120,13 +123,15 @@ impl ReadLimit {
         }
     }
 
-    /// The time of a commit that reads do not delay. A drive that was never without reads shows it only at the lowest limit.
+    /// The time of a commit that reads do not delay. On a drive that always has reads, this time
+    /// can be measured only at the lowest limit.
     fn expected(&self, usual: Option<Duration>) -> Option<Duration> {
         usual.into_iter().chain(self.at_lowest).min()
     }
 
     fn halve(&mut self, times: u32, now: Instant) {
-        // A limit that fails its trial has delayed all commits since it rose.
+        // If a raised limit fails before a round has confirmed it, it has delayed all commits since
+        // it rose.
         let delays = if self.is_on_trial { u64::from(ROUND_COMMITS) + 1 } else { 1 };
         self.debt = (self.debt + delays * PACED_COMMITS).min(COUNTED_DELAYS_MAX * PACED_COMMITS);
         self.change_to(self.doublings.saturating_sub(times), now);

@@ -20,7 +20,7 @@ enum Last {
 }
 
 impl LastBatches {
-    /// Whether this batch is one of them.
+    /// Whether this batch is the last batch of its producer.
     pub fn contains(&self, header: &BatchHeader) -> bool {
         self.0.get(&header.producer_id.0).is_some_and(|last| match *last {
             Last::Data(offset) => header.last_offset() == offset,

@@ -1,7 +1,9 @@
-//! Keeps the later batches of an unknown producer from overtaking one that the leader has refused for the moment.
+//! Keeps the later batches of an unknown producer from overtaking a batch that the leader has
+//! temporarily refused.
 //!
-//! An unknown producer may begin at any sequence. If its second batch were stored, each retry of the first would be out of order.
-//! None of this is stored, and it holds only in one leader epoch: another leader may have taken the batch.
+//! An unknown producer may begin at any sequence. If its second batch were stored, each retry of
+//! the first would be out of order. The refusals are not stored. They hold only in one leader
+//! epoch, because another leader may have taken the batch.
 
 use alloc::collections::BTreeMap;
 use flowstone_batch::BatchHeader;
@@ -9,7 +11,7 @@ use flowstone_types::LeaderEpoch;
 
 use super::{ProducerError, ProducerState};
 
-/// Refused producers of one partition: some 300 KB.
+/// The most refused producers of one partition. They take about 300 KB.
 const REFUSED_MAX: usize = 10_000;
 
 /// The sequences with which unknown producers must begin.

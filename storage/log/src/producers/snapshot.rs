@@ -1,16 +1,17 @@
 //! Kafka's producer snapshot, version 1: `%020d.snapshot`, written when a segment is rolled and at
 //! a clean stop, so that recovery need not read older segments.
 //!
-//! `version i16, crc u32, count i32`, then an entry of 46 bytes per producer; the CRC-32C covers
-//! everything behind it. Kafka's entry tells only the last batch of a producer, and a client may
-//! have four more in flight: one that is retried after a restart would be out of order, and its
-//! producer stuck. So behind the entries stands a section of our own, if there is anything to say:
-//! `magic, version i16`, then until the end of the file for each producer with earlier batches
-//! `id i64, count u8` and those, oldest first: `last sequence i32, last offset i64, offset delta
-//! i32, timestamp i64`. Kafka's reader has its CRC cover them and looks no further.
+//! The format is `version i16, crc u32, count i32`, then an entry of 46 bytes per producer. The
+//! CRC-32C covers all bytes after it. Kafka's entry has only the last batch of a producer, but a
+//! client may have four more batches in flight. A retry of one of those after a restart would be
+//! out of order, and its producer would be stuck. So Flowstone adds a section after the entries, if
+//! any producer has earlier batches. The section begins with `magic, version i16`. Until the end of
+//! the file, each such producer then has `id i64, count u8` and its earlier batches, oldest first:
+//! `last sequence i32, last offset i64, offset delta i32, timestamp i64`. Kafka's reader includes
+//! the section in the CRC, and otherwise ignores it.
 //!
-//! Invariant: earlier batches lead to the last one, sequence by sequence. What does not is not
-//! written, and refused where it is read.
+//! Invariant: the sequences of the earlier batches lead to the last batch without a gap. Other
+//! batches are not written, and the reader refuses them.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -30,37 +31,37 @@ const _: () = assert!(8 + 2 + 4 + 8 + 4 + 8 + 4 + 8 == ENTRY_LEN);
 /// Begins the section of earlier batches.
 const SECTION_MAGIC: [u8; 4] = *b"FSpb";
 const SECTION_VERSION: i16 = 1;
-/// What stands for "no transaction" and "no batch".
+/// Stands for "no transaction" and "no batch".
 const NO_OFFSET: Offset = Offset(-1);
 
-/// Why a snapshot cannot be used: use an older one, or none and read the whole log.
+/// Why a snapshot cannot be used. Use an older snapshot, or read the whole log.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum SnapshotError {
-    /// Not of version 1.
+    /// The version is not 1.
     #[error("producer snapshot of version {0}, only {VERSION} is read")]
     Version(i16),
-    /// Not as long as its count of entries, and of earlier batches behind them, says.
+    /// The file's length does not match its counts of entries and of earlier batches.
     #[error("producer snapshot of {bytes} bytes is not one of {entries} entries")]
     Length {
         /// The file's length.
         bytes: usize,
-        /// What it declares.
+        /// The number of entries that the file declares.
         entries: i32,
     },
-    /// Not what was written.
+    /// The CRC does not match.
     #[error(
         "producer snapshot is corrupt: its CRC is {stored:#010x}, its bytes give {computed:#010x}"
     )]
     Crc {
-        /// What the file says.
+        /// The CRC in the file.
         stored: u32,
-        /// What its bytes give.
+        /// The CRC of the file's bytes.
         computed: u32,
     },
-    /// Two entries of one producer, or an entry that no producer leaves behind.
+    /// A producer has two entries, or an entry has impossible values.
     #[error("producer snapshot has an impossible entry of producer {0}")]
     Entry(i64),
-    /// Its earlier batches are written as no version of this program that we know writes them.
+    /// The section of earlier batches has an unknown version.
     #[error(
         "producer snapshot with earlier batches of version {0}, only {SECTION_VERSION} is read"
     )]
@@ -95,7 +96,7 @@ impl ProducerState {
         out
     }
 
-    /// Nothing where nobody has an earlier batch: the file is then Kafka's to the byte.
+    /// Writes nothing if no producer has an earlier batch. The file is then identical to Kafka's.
     fn write_section(&self, out: &mut Vec<u8>) {
         let mut begun = false;
         for (id, producer) in &self.producers {
@@ -118,8 +119,8 @@ impl ProducerState {
         }
     }
 
-    /// Reads the snapshot file of offset `at`. Everybody in it counts as seen `now`: the file does
-    /// not say when they wrote, and forgetting late does no harm.
+    /// Reads the snapshot file of offset `at`. All its producers count as seen `now`. The file does
+    /// not record when they wrote, and a late expiry does no harm.
     pub fn load(bytes: &[u8], at: Offset, now: Timestamp) -> Result<Self, SnapshotError> {
         let short = || SnapshotError::Length { bytes: bytes.len(), entries: 0 };
         let mut fields = Fields(bytes);
@@ -173,7 +174,7 @@ impl ProducerState {
             let [count] = fields.take().ok_or_else(&wrong_length)?;
             let impossible = SnapshotError::Earlier(id);
             let Some(producer) = self.producers.get_mut(&id) else { return Err(impossible) };
-            // Two are there if the section names it for the second time.
+            // The producer already has several batches if the section lists it twice.
             let (1, Some(last)) = (producer.batches.len(), producer.batches.pop_back()) else {
                 return Err(impossible);
             };
@@ -193,8 +194,9 @@ impl ProducerState {
 }
 
 impl Producer {
-    /// The batches that lead to its last one without a gap. Others can stand before it only in a
-    /// log that lost some, or that a coordinator wrote: nobody retries those.
+    /// The batches that lead to the producer's last batch without a gap. A gap occurs only in a log
+    /// that lost batches, or that a coordinator wrote. No client retries the batches before such a
+    /// gap.
     fn earlier(&self) -> impl ExactSizeIterator<Item = &CachedBatch> {
         let last = self.batches.len().saturating_sub(1);
         let mut first = last;
@@ -212,7 +214,8 @@ impl CachedBatch {
             && self.last_offset.0 >= i64::from(self.offset_delta)
     }
 
-    /// Whether `next`, which is possible, may be the batch that its producer wrote behind this one.
+    /// Whether `next` may be the producer's next batch after this one. `next` must pass
+    /// `is_possible`.
     fn leads_to(&self, next: &Self) -> bool {
         self.is_possible()
             && self.last_sequence != NO_SEQUENCE
@@ -222,7 +225,7 @@ impl CachedBatch {
     }
 }
 
-/// What is still to be read.
+/// The bytes that are not read yet.
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {

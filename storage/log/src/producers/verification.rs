@@ -1,7 +1,8 @@
-//! The first batch of a transaction needs the word of the transaction coordinator (KIP-890).
+//! The transaction coordinator must verify the first batch of a transaction (KIP-890).
 //!
-//! Without it, a late batch could open a transaction that no marker ever ends. The coordinator answers some time after the
-//! question, so a marker that arrives in between voids the answer. None of this is stored: a new leader verifies again.
+//! Without verification, a late batch could open a transaction that no marker ever ends. The
+//! coordinator's answer takes some time, so a marker that arrives meanwhile voids the answer.
+//! Verifications are not stored: a new leader verifies again.
 
 use alloc::vec::Vec;
 use flowstone_batch::BatchHeader;
@@ -9,7 +10,8 @@ use flowstone_types::{Offset, ProducerId, Timestamp};
 
 use super::{OPEN_TRANSACTIONS_MAX, ProducerError, ProducerState};
 
-/// Verifications that a partition remembers. Above it, the older half is forgotten, and those producers are verified again.
+/// The most verifications that a partition remembers. At the limit, the older half is forgotten,
+/// and those producers are verified again.
 const VERIFICATIONS_MAX: usize = 2 * OPEN_TRANSACTIONS_MAX;
 
 /// A producer that wants to write to a partition in a transaction.
@@ -25,7 +27,7 @@ pub struct TransactionalWrite {
     pub bumps_epoch: bool,
 }
 
-/// Names a verification that has begun. See [`ProducerState::confirm`].
+/// Identifies a verification that has begun. See [`ProducerState::confirm`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ticket {
     producer: i64,
@@ -37,7 +39,8 @@ pub struct Ticket {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Verification {
-    /// The log end when it began. A verification that begins after a marker has a higher one.
+    /// The log end offset when the verification began. A verification that begins after a marker
+    /// has a higher offset.
     began: Offset,
     pub since: Timestamp,
     /// The first batch of an unknown producer must have this sequence, so that no later batch overtakes it.
@@ -87,8 +90,8 @@ impl ProducerState {
         }
     }
 
-    /// Forgets a verification that the coordinator has refused. Otherwise a client could leave one in each partition for
-    /// each producer id that it makes up.
+    /// Forgets a verification that the coordinator has refused. Otherwise a client could leave a
+    /// verification in each partition for each producer id that it makes up.
     pub fn abandon(&mut self, ticket: Ticket) {
         let key = (ticket.producer, ticket.epoch);
         if self

@@ -1,8 +1,9 @@
-//! Collects the batches for new copies of segments. Any replica may give some of them, also the damaged one.
+//! Collects the batches for new copies of segments. Any replica may supply batches, including the
+//! damaged replica.
 //!
-//! Replicas compact on their own. So one may still have a value, and another may have removed that value and its tombstone. A
-//! replica that has removed the tombstones below an offset has also removed all records that they delete. The same holds for abort
-//! markers.
+//! Replicas compact on their own. So one replica may still have a value, and another may have
+//! removed that value and its tombstone. A replica that has removed the tombstones below an offset
+//! has also removed all records that they delete. The same holds for abort markers.
 //!
 //! Invariant: the copy skips offsets only if they held no tombstone, or if all earlier batches are from replicas that had removed
 //! the records which that tombstone deletes. So no deleted key and no aborted record returns.
@@ -17,7 +18,7 @@ use flowstone_types::{NodeId, Offset};
 use super::{Fetched, Unfit, is_complete};
 use crate::epochs::Epochs;
 
-/// A replica that gives batches.
+/// A replica that supplies batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Source {
     /// The damaged log itself.
@@ -37,21 +38,23 @@ pub enum Scope {
 
 /// The state of one copy.
 pub struct LogCopy {
-    /// Whether the cleanup policy is `compact`. If not, a replica that tells nothing has removed no tombstone.
+    /// Whether the cleanup policy is `compact`. If not, a replica that does not report
+    /// `expired_below` has removed no tombstone.
     is_compacted: bool,
-    /// The offsets of the current segment behind its last batch.
+    /// The offsets of the current segment after its last batch.
     free: Range<Offset>,
     /// The offset to fetch next.
     next: Offset,
     /// The copy has no record that a tombstone below this offset deletes.
     clean_below: Offset,
-    /// The source of all batches so far, if it has never told which tombstones it lacks.
+    /// The source of all batches so far, if that source has never reported which tombstones it has
+    /// removed.
     silent_source: Option<Source>,
     /// Whether the copy has taken longer than `delete.retention.ms`.
     is_late: bool,
     /// The offset after the last tombstone or marker that the copy may lack. `None` if that is unknown.
     pub expired_below: Option<Offset>,
-    /// Records below this offset may have replaced some that the copy lacks.
+    /// Records below this offset may have replaced records that the copy lacks.
     pub compacted_below: Offset,
 }
 
@@ -82,7 +85,8 @@ impl LogCopy {
         self.free = offsets;
     }
 
-    /// Leaves out the records below the log start offset. Returns whether the segment had any left.
+    /// Leaves out the records below the log start offset. Returns whether this skips any offsets of
+    /// the segment.
     pub fn skip_deleted(&mut self, log_start: Offset) -> bool {
         let is_skipped = self.next < log_start.min(self.free.end);
         self.next = self.next.max(log_start);
@@ -111,8 +115,8 @@ impl LogCopy {
         None
     }
 
-    /// Returns the batches of a response for the current segment, up to the first that is unfit. It is an error if that is the first
-    /// one.
+    /// Returns the batches of a response for the current segment, up to the first unfit batch.
+    /// Fails if the very first batch is unfit.
     pub fn add(
         &mut self,
         source: Source,
@@ -144,7 +148,7 @@ impl LogCopy {
         Ok(taken)
     }
 
-    /// Advances behind a batch, or to the segment's end. Returns whether the batch is in the segment.
+    /// Advances past a batch, or to the segment's end. Returns whether the batch is in the segment.
     fn pass(
         &mut self,
         header: &BatchHeader,
@@ -198,8 +202,9 @@ impl LogCopy {
         Ok(())
     }
 
-    /// Whether a batch is of this log's history. A log that was copied from a compacted one knows an epoch only from the first batch
-    /// that it has got. So there, a batch may also have the next epoch, or one between the two.
+    /// Whether a batch belongs to this log's history. A log that was copied from a compacted log
+    /// knows an epoch only from the first batch that it received. So in a compacted log, a batch
+    /// may also have the next epoch, or an epoch between the two.
     fn fits_epochs(&self, header: &BatchHeader, epochs: &Epochs) -> bool {
         let known = epochs.of(header.base_offset);
         let mut all = epochs.entries().iter().map(|(epoch, _)| *epoch);

@@ -1,7 +1,8 @@
-//! What the stored indexes of a sealed segment tell of its end.
+//! Finds where a sealed segment ended, from its stored indexes.
 //!
-//! A gap between two segments shows no loss, because compaction leaves gaps, also in the logs that are copied from a compacted one.
-//! But a segment's indexes are written after its batches are flushed, and name only those batches.
+//! A gap between two segments does not prove a loss. Compaction leaves gaps, and logs that are
+//! copied from a compacted log have them too. But a segment's indexes are written after its batches
+//! are flushed, and they list only those batches.
 
 use core::ops::Range;
 
@@ -22,7 +23,7 @@ pub struct IndexedEnd {
 }
 
 impl IndexedEnd {
-    /// Reads the two index files of the segment at `base`. A damaged file tells nothing.
+    /// Reads the two index files of the segment at `base`. A damaged file counts as empty.
     pub fn decode(base: Offset, index: &[u8], times: &[u8]) -> Self {
         let index = OffsetIndex::decode(base, index, u64::MAX).unwrap_or(OffsetIndex::new(base));
         Self {
@@ -32,19 +33,22 @@ impl IndexedEnd {
         }
     }
 
-    /// A time index that shows the loss of the segment at `base`, of which no file is left. Its records were not later than `time`.
+    /// A time index that shows the loss of the segment at `base`, whose files are all gone. Its
+    /// records were not later than `time`.
     pub fn of_vanished(base: Offset, time: Timestamp) -> Vec<u8> {
         let mut times = TimeIndex::new(base);
         times.push(TimestampOffset { timestamp: time.max(Timestamp(1)), offset: base });
         times.encode()
     }
 
-    /// Whether it tells no more of the segment at `base` than [`Self::of_vanished`].
+    /// Whether these entries for the segment at `base` look like the result of
+    /// [`Self::of_vanished`].
     pub fn is_of_vanished(&self, base: Offset) -> bool {
         self.offset < base && self.largest.is_some_and(|it| it.offset == base)
     }
 
-    /// Whether the segment has had a batch in `gap`, the offsets behind its `bytes` and before the next segment.
+    /// Whether the segment once had a batch in `gap`. The gap is the offsets after the segment's
+    /// `bytes` and before the next segment.
     pub fn shows_loss(&self, bytes: u64, gap: &Range<Offset>) -> bool {
         gap.contains(&self.offset) && self.position >= bytes
             || self.largest.is_some_and(|it| gap.contains(&it.offset))

@@ -15,22 +15,24 @@ const EPOCH: Range<usize> = 12..16;
 /// Where a batch has its checksum, which covers all later bytes.
 const CRC: Range<usize> = 17..21;
 
-/// The batches for one hole, as far as they have arrived. There are two ways to know that batches are the hole's own.
+/// The replacement batches for one hole that have arrived so far. `recognised` and `complete` are
+/// two ways to prove that batches are the hole's original batches.
 pub struct StandIn<'a> {
     hole: &'a Hole,
     /// The offset after the last batch that has arrived, or the hole's end once the search is over.
     next: Offset,
-    /// The search ends after so many more bytes.
+    /// The search ends after this many more bytes.
     bytes_left: usize,
-    /// The batches whose checksum or content the damaged bytes still show. A replica that is less compacted has others between them.
+    /// The batches whose checksum or content matches the damaged bytes. A replica that is less
+    /// compacted has other batches between them.
     recognised: Vec<u8>,
-    /// All batches, while they lack no offset and fit into the hole. The hole had some of these records, so if it has their size, it
-    /// had all.
+    /// All batches, while they lack no offset and fit into the hole. The hole had a subset of these
+    /// records. So if the sizes are equal, the hole had all of them.
     complete: Option<Vec<u8>>,
 }
 
 impl<'a> StandIn<'a> {
-    /// No batches yet. It looks at about `bytes_max`.
+    /// Begins a search, which reads about `bytes_max` at most.
     pub const fn new(hole: &'a Hole, bytes_max: usize) -> Self {
         let next = hole.offsets.start;
         Self {
@@ -49,7 +51,8 @@ impl<'a> StandIn<'a> {
         (!is_over).then_some(self.next)
     }
 
-    /// Takes the batches of a response up to the first that is unfit. It is an error if that is the first one.
+    /// Takes the batches of a response up to the first unfit batch. Fails if the very first batch
+    /// is unfit.
     pub fn add(&mut self, fetched: &Fetched, epochs: &Epochs) -> Result<(), Unfit> {
         let from = self.next;
         let mut intact = fetched.intact();
@@ -89,7 +92,7 @@ impl<'a> StandIn<'a> {
             .filter(|own| agrees(own, CRC) || agrees(own, CRC.end..batch.len()));
         let lacks_nothing = base == self.next && (is_complete(header) || header.count == 0);
         let as_complete = self.complete.as_deref().and_then(own).filter(|_| lacks_nothing);
-        // The checkpoint of the epochs has no checksum. Two replicas that agree outweigh it.
+        // The leader epoch checkpoint has no checksum. So two replicas that agree overrule it.
         let has_other_epoch = as_recognised.or(as_complete).is_some_and(|own| !agrees(own, EPOCH));
         if has_other_epoch && epochs.contradict(header) {
             return Err(Unfit::Epoch(base));

@@ -1,7 +1,8 @@
 //! Finds the holes of a sealed segment, from windows of its file.
 //!
-//! Damage may hit a length, so the end of a hole is searched byte by byte. A checksum does not cover the base offset, so the first
-//! batch behind the damage counts only if the next one continues its offsets. Otherwise that batch is part of the hole.
+//! Damage may hit a length, so the end of a hole is searched byte by byte. A checksum does not
+//! cover the base offset, so the first batch after the damage counts only if the next one continues
+//! its offsets. Otherwise that batch is part of the hole.
 
 use bytes::Bytes;
 use flowstone_batch::{BatchHeader, HEADER_LEN, crc_ok};
@@ -27,11 +28,11 @@ pub struct Survey {
 /// Why [`Survey::feed`] returned.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Surveyed {
-    /// It needs a window of at least this many bytes from [`Survey::position`].
+    /// The survey needs a window of at least this many bytes from [`Survey::position`].
     More(usize),
-    /// It has found a hole, and is behind it now.
+    /// The survey has found a hole, and has moved past it.
     Hole(Hole),
-    /// It has seen the whole segment.
+    /// The survey has seen the whole segment.
     End,
 }
 
@@ -39,7 +40,7 @@ pub enum Surveyed {
 struct Short;
 
 impl Survey {
-    /// At the start of a segment. It asks for no window above `bytes_max`.
+    /// A survey at the start of a segment. It asks for no window larger than `bytes_max`.
     pub const fn new(span: Span, bytes_max: usize) -> Self {
         Self { span, bytes_max, position: 0, next: span.segment.base, was_in_doubt: false }
     }
@@ -49,7 +50,7 @@ impl Survey {
         self.position
     }
 
-    /// The offset after the batches and holes that it has passed.
+    /// The offset after the batches and holes that the survey has passed.
     pub const fn next_offset(&self) -> Offset {
         self.next
     }
@@ -106,7 +107,7 @@ impl Survey {
         Surveyed::Hole(hole)
     }
 
-    /// The length of the hole at the start of `rest`, and the offset behind it.
+    /// The length of the hole at the start of `rest`, and the offset after the hole.
     fn end_of_hole(&self, rest: &[u8]) -> Result<(usize, Offset), Short> {
         let left = self.left();
         for at in 1..left {

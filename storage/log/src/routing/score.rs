@@ -60,7 +60,7 @@ impl Score {
     }
 }
 
-/// A quarter is more than two windows of one load usually differ.
+/// Two windows under the same load usually differ by less than a quarter.
 const fn is_clearly_more(one: u128, other: u128) -> bool {
     4 * one > 5 * other
 }

@@ -12,7 +12,8 @@ pub struct Cursor {
     pub segment: Offset,
     /// The bytes that are written to the segment.
     pub written: u64,
-    /// The bytes that are built. Those behind `written` are in memory, and perhaps in the journal.
+    /// The bytes that are built. The bytes after `written` are in memory, and perhaps in the
+    /// journal.
     pub built: u64,
     /// The disk space that is allocated for the segment.
     pub allocated: u64,
@@ -47,7 +48,7 @@ impl Cursor {
 
 impl<E> Writer<E> {
     /// Notes that the segment's file was created. Its name is durable, unless
-    /// [`Writer::defers_flushes`] has allowed to leave that to the next flush.
+    /// [`Writer::defers_flushes`] lets the name wait for the next flush.
     pub fn file_created(&mut self, is_name_durable: bool) {
         self.cursor.has_file = true;
         if !is_name_durable {

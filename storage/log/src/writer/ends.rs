@@ -4,7 +4,7 @@
 
 use flowstone_types::Offset;
 
-/// Offsets. All batches below each of them are in the state that its name says.
+/// The end offsets of a log. All batches below each offset are in the state that its field names.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Ends {
     appended: Offset,

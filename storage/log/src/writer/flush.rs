@@ -1,4 +1,4 @@
-//! When a log is flushed, which files a flush has, and which batches it makes stable.
+//! Decides when a log is flushed, which files a flush covers, and which batches it makes stable.
 
 use alloc::vec::Vec;
 
@@ -7,7 +7,8 @@ use flowstone_types::{Instant, Offset, millis};
 use super::{QueuedBatch, Writer};
 use crate::config::{Durability, LogConfig};
 
-/// The topic configs that decide about flushes. A commit finds this copy beside its other state.
+/// The topic configs that control flushes. They are copied here, so that a commit finds them next
+/// to its other state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct FlushPolicy {
     pub durability: Durability,
@@ -45,7 +46,7 @@ struct Barrier {
 
 impl Unflushed {
     /// Counts an appended batch. A coordinator forgets a transaction once its markers are durable,
-    /// and the coordinator's log is always flushed. So a power cut must not take a marker.
+    /// and the coordinator's log is always flushed. So a power cut must not lose a marker.
     pub fn count(&mut self, batch: &QueuedBatch, policy: &FlushPolicy) {
         self.records += batch.last.0 - batch.base.0 + 1;
         let is_counted = policy.durability != Durability::Flushed;
@@ -69,12 +70,12 @@ impl Unflushed {
     }
 }
 
-/// Which segments a flush has. Both scopes include the name of a new segment.
+/// Which segments a flush covers. Both scopes include the name of a new segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FlushScope {
     /// The segments that have ended in the page cache.
     Ended,
-    /// Those, and the segment that is being written.
+    /// The ended segments, and the segment that is being written.
     All,
 }
 
@@ -87,7 +88,7 @@ pub struct Flush {
     new_name: Option<Offset>,
     /// The offset below which batches are stable afterwards.
     end: Offset,
-    /// Whether the flush has all batches that were written when it was planned.
+    /// Whether the flush covers all batches that were written when it was planned.
     is_complete: bool,
 }
 
@@ -164,7 +165,8 @@ impl<E> Writer<E> {
         }
     }
 
-    /// Notes that a flush up to `end` had all batches that were written when it began.
+    /// Notes that a flush up to `end` has finished, and covered all batches that were written when
+    /// it began.
     pub(super) fn flushed_all(&mut self, end: Offset, now: Instant) {
         self.set_flushed(end);
         self.found_space();

@@ -1,7 +1,8 @@
-//! Which batches of a log the journal may take, and what they count for once it has them.
+//! Decides which batches of a log the journal may take, and notes when they are durable there.
 //!
-//! The journal takes built runs. It also takes batches *early*: while their segment is being created,
-//! and the one before it is being flushed. Those stay queued until their segment exists.
+//! The journal takes built runs. It also takes batches *early*: while their segment is being
+//! created, and the previous segment is being flushed. Early batches stay queued until their
+//! segment exists.
 
 use flowstone_types::Offset;
 
@@ -26,9 +27,10 @@ impl<E> Writer<E> {
         self.flushes_each_group()
     }
 
-    /// Whether the journal may take a run of `bytes` that follows the offset `first`. Once it has the
-    /// run, all batches below its end are durable. So all earlier batches must be stable by then.
-    /// They are not if a weaker mode has not flushed them, or if a full disk has refused them.
+    /// Whether the journal may take a run of `bytes` that follows the offset `first`. Once the
+    /// journal has the run, all batches below its end are durable. So all earlier batches must be
+    /// stable by then. They are not stable if a weaker mode has not flushed them, or if a full disk
+    /// has refused them.
     pub fn may_journal(&self, first: Offset, bytes: usize) -> bool {
         bytes <= WRITE_BYTES_MAX && first <= self.ends.submitted() && self.uses_journal()
     }

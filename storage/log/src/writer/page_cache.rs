@@ -6,8 +6,10 @@
 //!
 //! Invariants:
 //! - A segment ends without its flush only while the marker file is durable.
-//! - The marker file is gone before the log gets a gap of its own, from a truncation or from its leader's compaction.
-//! - A file is never written in both ways at once. All is flushed before the first direct write.
+//! - The marker file is removed before the log gets a valid gap, from a truncation or from its
+//!   leader's compaction.
+//! - A file is never written through the page cache and directly at the same time. Everything is
+//!   flushed before the first direct write.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -20,7 +22,8 @@ use crate::config::Durability;
 /// The most segments of a log that wait for their flush. Their indexes stay in memory until then.
 const UNFLUSHED_SEGMENTS_MAX: usize = 256;
 
-/// How a log's segments are written and read. It follows the durability mode with the next batch.
+/// How a log's segments are written and read. A change of the durability mode takes effect with the
+/// next batch.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Mode {
     Direct,
@@ -41,7 +44,8 @@ pub(super) struct PageCache {
 enum MarkerFile {
     #[default]
     Absent,
-    /// It is being written or removed, or that has failed. The cursor was in this segment.
+    /// The file is being written or removed, or that operation has failed. The cursor was in the
+    /// segment at this offset.
     Unknown(Offset),
     Durable,
 }
@@ -108,7 +112,7 @@ impl Mode {
         self.deferring().new_name = Some(segment);
     }
 
-    /// A segment that was created during the flush of the directory still needs one.
+    /// A segment that was created during the flush of the directory needs another flush.
     pub fn name_flushed(&mut self, segment: Offset) {
         if let Some(cache) = self.cache_mut() {
             cache.new_name.take_if(|newest| *newest == segment);
@@ -142,7 +146,7 @@ impl<E> Writer<E> {
         self.mode = Mode::of(self.policy.durability);
     }
 
-    /// Whether a segment may begin before the earlier ones, and its own name, are flushed.
+    /// Whether a segment may begin before the earlier segments and its own name are flushed.
     pub fn defers_flushes(&self) -> bool {
         self.mode.marker() == MarkerFile::Durable
             && self.mode.unflushed_segments().len() < UNFLUSHED_SEGMENTS_MAX
@@ -153,8 +157,8 @@ impl<E> Writer<E> {
         self.mode.unflushed_segments().first().map_or(self.cursor.segment, |segment| segment.base)
     }
 
-    /// Whether a flush or the marker file is due, which no group commit performs. A suspended log is
-    /// about to be truncated, moved or closed.
+    /// Whether a flush or the marker file is due. Group commits do not perform that work. A
+    /// suspended log is about to be truncated, moved or closed.
     pub fn has_background_work(&self, is_suspended: bool) -> bool {
         self.is_cached()
             && self.is_open()
@@ -163,7 +167,7 @@ impl<E> Writer<E> {
                 || self.wants_marker(is_suspended))
     }
 
-    /// A full disk may refuse the marker file. It is tried once for each segment.
+    /// A full disk may refuse the marker file. The write is tried once for each segment.
     fn wants_marker(&self, is_suspended: bool) -> bool {
         let is_missing = match self.mode.marker() {
             MarkerFile::Absent => true,

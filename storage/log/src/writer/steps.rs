@@ -19,8 +19,8 @@ pub enum Step {
     SwitchMode,
     /// Call [`Writer::segment_ended`].
     EndSegment,
-    /// Cut the segment's file to its batches, durably. Then call [`Writer::segment_ended`].
-    /// A gap in the offsets follows, and behind zeros, recovery would take that gap for a loss.
+    /// Cut the segment's file to its batches, durably. Then call [`Writer::segment_ended`]. A gap
+    /// in the offsets follows, and recovery would mistake a gap after zeros for a loss.
     CutAndEndSegment(SegmentEnd),
     /// Remove the empty segment's file, and cut the previous segment's file to its batches, both
     /// durably. Then call [`Writer::segment_ended`].
@@ -87,7 +87,7 @@ impl<E> Writer<E> {
         self.unwritten_bytes() == 0 && self.ends.written() < end.next
     }
 
-    /// Moves on to the next segment. It does nothing if the log has failed or closed meanwhile.
+    /// Moves on to the next segment. Does nothing if the log has failed or closed meanwhile.
     pub fn segment_ended(&mut self) {
         let next = match self.queue.front().filter(|_| self.is_open()) {
             None => return,

@@ -30,7 +30,7 @@ pub struct Part<'a, L> {
     pub segment: Offset,
     /// The offset after its last batch.
     pub end: Offset,
-    /// What a replay may have to create for it.
+    /// What a replay may have to create for this log.
     pub missing: Missing,
 }
 
@@ -45,7 +45,7 @@ pub enum Placing {
     Refused,
 }
 
-/// An append that has its place.
+/// An append that has its position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Append {
     /// The index of its file.
@@ -82,7 +82,7 @@ pub(super) struct Appends {
     file: usize,
     /// Whether that append began before the previous one was durable.
     has_overlapped: bool,
-    /// While the shell watches for an idle journal: the value of `placed` at its last look.
+    /// While the shell watches for an idle journal: the value of `placed` at the last check.
     watched: Option<u64>,
 }
 
@@ -178,8 +178,9 @@ impl<L> Books<L> {
         Placing::Write(append)
     }
 
-    /// Takes the completion of an append. Returns whether a replay finds the append, so that it may be
-    /// acknowledged. `None` while an earlier append has not ended: call again after that.
+    /// Notes that an append's write has ended. Returns whether a replay would find the append, so
+    /// that it may be acknowledged. Returns `None` while an earlier append is in flight. Call again
+    /// after that append has ended.
     pub fn end_append(&mut self, append: &Append, outcome: Outcome) -> Option<bool> {
         let appends = &mut self.appends;
         if append.number > appends.ended {
@@ -210,9 +211,9 @@ impl<L> Books<L> {
         Some(is_durable)
     }
 
-    /// Has an empty frame written if no append has begun since the last call. Returns whether to
-    /// call again. Overlapping frames do not record that the others became durable. So without that
-    /// frame, damage to them would look like a torn write.
+    /// Requests an empty frame if no append has begun since the last call. Returns whether to call
+    /// again. Overlapping frames do not record that the other frames became durable. So without the
+    /// empty frame, damage to them would look like a torn write.
     pub fn watch_idle(&mut self) -> bool {
         let appends = &mut self.appends;
         let watched = appends.watched.take().expect("the shell watches only when it is asked to");

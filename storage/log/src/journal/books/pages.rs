@@ -1,11 +1,11 @@
 //! The frames of one page that have no entries: marks and confirmations.
 //!
 //! A mark tells a replay that a log was truncated or deleted, without flushing any other log. Each
-//! file with such records of the log gets the mark. So a file says by itself what a replay takes
-//! from it, and the files need no order. Logs that are truncated or deleted together share a frame.
+//! file with such records of the log gets the mark. So each file can be replayed on its own, and
+//! the files need no order. Logs that are truncated or deleted together share a frame.
 //!
 //! A confirmation is an empty frame. It records that the earlier frames are durable. Without it, a
-//! replay would take damage to the last of them for a torn write.
+//! replay would mistake damage to the last frame for a torn write.
 
 use alloc::vec::Vec;
 
@@ -20,15 +20,16 @@ const EXTENSION_BYTES_MAX: u64 = 1 << 20;
 /// A write of one page that is in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Page {
-    /// It has so many of the waiting marks.
+    /// The page has this many of the waiting marks.
     Marks(usize),
-    /// It confirms the earlier frames. So many of the waiting marks are in the frame before it.
+    /// The page confirms the earlier frames. The previous frame has this many of the waiting marks.
     Confirmation(usize),
 }
 
 impl<L> Books<L> {
-    /// Has a mark written to each file that needs it. The log has no append under way. For
-    /// [`Mark::Cut`], all that it has journaled is flushed, so a replay may find any part of the cuts.
+    /// Requests a mark in each file that needs it. The log must have no append in flight. For
+    /// [`Mark::Cut`], all journaled batches of the log must be flushed. A replay is then correct
+    /// whichever of the marks it finds.
     pub fn mark(&mut self, log: u64, partition: PartitionId, mark: Mark) {
         assert!(matches!(mark, Mark::Cut | Mark::Deleted), "other marks belong to an append");
         for at in 0..self.files.len() {
@@ -69,7 +70,7 @@ impl<L> Books<L> {
         self.advance(at);
     }
 
-    /// Has a confirmation written behind the frames that a file has, and those in flight.
+    /// Requests a confirmation after the file's frames, including those in flight.
     pub(super) fn confirm(&mut self, at: usize) {
         let file = &mut self.files[at];
         file.wants_confirmation = file.is_used();

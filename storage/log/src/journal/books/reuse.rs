@@ -1,4 +1,5 @@
-//! Takes a file from one use to the next: its batches are flushed in their segments, and it gets a new first frame.
+//! Prepares a file for its next use. The file's batches are flushed in their segments, and the file
+//! gets a new first frame.
 //!
 //! A file is also emptied to give its space back, and to erase records that were removed from their
 //! segments. Otherwise a quiet node would keep those records, whatever retention says.
@@ -10,33 +11,33 @@ use flowstone_types::{Instant, Offset};
 
 use super::{Books, Effect, FULL_DISK_PAUSE, File, PAGE};
 
-/// The least time between two rounds that erase the files. A round writes up to the whole journal.
+/// The least time between two rounds of erasing the files. A round writes up to the whole journal.
 const ERASE_PAUSE: Duration = Duration::from_mins(5);
-/// The least time between a truncation and the round that it causes.
+/// The least time between a truncation and the round of erasing that it causes.
 const CUT_PAUSE: Duration = Duration::from_mins(1);
 
-/// The steps of a file, in their order. It takes marks up to `Settled`.
+/// The phases of a file, in order. A file accepts marks up to and including `Settled`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// It takes appends.
+    /// The file takes appends.
     InUse,
-    /// It waits for the end of its appends.
+    /// The file waits for its appends to end.
     Draining,
-    /// Its batches are being flushed in their segments.
+    /// The file's batches are being flushed in their segments.
     Settling,
-    /// It waits for the end of a page.
+    /// The batches are flushed. The file waits for a page write in flight, if there is one.
     Settled,
-    /// Its new first frame is being written.
+    /// The file's new first frame is being written.
     Beginning,
-    /// The shell performs its [`Clearing`].
+    /// The shell performs the file's [`Clearing`].
     Clearing,
 }
 
-/// What becomes of the frames of a file's earlier uses. The new first frame has made them invalid.
-/// Before that, a replay would take a gap among them for damage.
+/// What to do with the frames of a file's earlier uses. This is done after the new first frame has
+/// made them invalid. Before that, a replay would mistake a gap among them for damage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Clearing {
-    /// They stay.
+    /// Keep the old frames.
     Keep,
     /// Overwrite them with zeros, from the second page up to this position.
     Erase(u64),
@@ -60,7 +61,7 @@ impl<L: Clone> Books<L> {
 }
 
 impl<L> Books<L> {
-    /// Has the files emptied for which [`Books::refers_below`] is true.
+    /// Begins to empty the files for which [`Books::refers_below`] is true.
     pub fn release_below(&mut self, log: u64, end: Offset) {
         for at in 0..self.files.len() {
             if self.files[at].refers_below(log, end) {
@@ -75,7 +76,8 @@ impl<L> Books<L> {
         !self.had_room || self.files.iter().any(|file| file.is_awaited)
     }
 
-    /// Has all files emptied and cut to their first frame. Groups go to their segments until the journal grows again.
+    /// Begins to empty all files and to cut them to their first frame. Groups go to their segments
+    /// until the journal grows again.
     pub fn give_back(&mut self, now: Instant) {
         self.grow_at = now.after(FULL_DISK_PAUSE);
         let mut going: Vec<usize> =
@@ -93,14 +95,16 @@ impl<L> Books<L> {
         self.erasure.is_wanted = true;
     }
 
-    /// The same for a truncation. Erasing flushes all logs, so it waits until the failover that has caused the truncation is over.
+    /// Notes that a truncation has removed records. Erasing flushes all logs, so it waits until the
+    /// failover that caused the truncation is over.
     pub fn records_cut(&mut self, now: Instant) {
         if !core::mem::replace(&mut self.erasure.is_wanted, true) {
             self.erasure.not_before = self.erasure.not_before.max(now.after(CUT_PAUSE));
         }
     }
 
-    /// Has one more file emptied and overwritten with zeros, if one may hold removed records. Call it again and again.
+    /// Begins to empty one more file and to overwrite it with zeros, if a file may hold removed
+    /// records. Call this repeatedly.
     pub fn erase_step(&mut self, now: Instant) {
         if self.erasure.is_wanted && now >= self.erasure.not_before {
             self.erasure = Erasure { is_wanted: false, not_before: now.after(ERASE_PAUSE) };
@@ -125,7 +129,8 @@ impl<L> Books<L> {
         self.files[at].is_torn
     }
 
-    /// Notes that the first frame of a new use is durable. Perform the result, and call [`Books::cleared`] or [`Books::reuse_failed`].
+    /// Notes that the first frame of a new use is durable. Perform the returned clearing, and call
+    /// [`Books::cleared`] or [`Books::reuse_failed`].
     pub fn begun(&mut self, at: usize, generation: u64) -> Clearing {
         self.change_phase(at, Phase::Beginning, Phase::Clearing);
         let File { phase, bytes, used, is_to_erase, is_to_give_back, .. } = self.files[at];
