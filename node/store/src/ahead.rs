@@ -17,11 +17,12 @@ use crate::read::{READ_BYTES_MIN, ReadOut};
 use crate::read_cache::{Need, Piece, UNUSED_MAX, Window};
 use crate::store::Shard;
 
-/// The size of one read. A response holds the whole of its first and its last piece.
+/// The size of one read. A response keeps its first and its last piece in memory completely.
 const PIECE_BYTES: usize = 512 << 10;
 /// The most that is read ahead for one reader: 8 pieces keep a drive busy.
 const AHEAD_BYTES_MAX: usize = 4 << 20;
-/// The most readers of a shard whose positions are remembered. Others find theirs by the index.
+/// The most readers of a shard whose positions are remembered. Other readers find their position
+/// through the index.
 pub(crate) const CURSORS_MAX: usize = 4096;
 
 /// Where readers continue in a segment.
@@ -29,9 +30,9 @@ pub(crate) const CURSORS_MAX: usize = 4096;
 pub(crate) struct Cursor {
     /// The base offset of the segment.
     base: Offset,
-    /// The position of their next batch.
+    /// The position of the readers' next batch.
     pub position: u64,
-    /// Bytes that they have taken in a row.
+    /// The bytes that the readers have read sequentially so far.
     served: usize,
     readers: usize,
     used: Instant,
@@ -42,14 +43,15 @@ struct Ahead {
     /// The position of the first byte of `ready`.
     position: u64,
     ready: VecDeque<Window>,
-    /// The pieces behind `ready`, each with the position from which it is wanted.
+    /// The pieces after `ready`, each with the position from which it is wanted.
     coming: VecDeque<(u64, Rc<Piece>)>,
-    /// The position behind the last piece.
+    /// The position after the last piece.
     end: u64,
 }
 
 impl Ahead {
-    /// The next batches that are ready: those in the first window, or the one that begins there.
+    /// The next batches that are ready. These are the whole batches of the first window, or the
+    /// single batch that begins there and spans windows.
     fn cut(&mut self, wanted: Wanted, segment: &OnDisk) -> Cut {
         let windows = self.ready.make_contiguous();
         let found = cut(windows.first().map_or(&[], AsRef::as_ref), wanted, Some(segment));
@@ -96,7 +98,8 @@ impl OpenLog {
                 break true;
             }
             let at_least_one = wanted.at_least_one && is_first;
-            // A batch that begins earlier would overlap the one that the reader has got last.
+            // A batch that begins earlier would overlap the last batch that the reader has
+            // received.
             let offsets = out.next..self.written_end(base);
             let segment =
                 OnDisk { offsets, bytes: self.limit(base).saturating_sub(ahead.position) };
@@ -137,7 +140,7 @@ impl OpenLog {
         (is_enough || out.bytes > 0).then_some(out)
     }
 
-    /// Gets the pieces up to `bytes` behind the reader's position.
+    /// Requests the pieces up to `bytes` past the reader's position.
     fn read_pieces(self: &Rc<Self>, ahead: &mut Ahead, base: Offset, bytes: usize, need: Need) {
         let missing_min = match need {
             Need::Now => 1,
@@ -156,7 +159,8 @@ impl OpenLog {
         }
     }
 
-    /// Notes that a reader has got the bytes at `positions`, and `served` bytes in a row. It may continue at the offset `next`.
+    /// Notes that a reader has received the bytes at `positions`, and has read `served` bytes
+    /// sequentially. The reader may continue at the offset `next`.
     pub(crate) fn has_served(
         &self,
         base: Offset,
@@ -187,8 +191,8 @@ impl Shard {
         if cursor.readers > 0 { Some(cursor.clone()) } else { cursors.remove((log, from)) }
     }
 
-    /// How many bytes may be read ahead for one more reader. More would be evicted before they are used: each reader also needs the
-    /// piece that it has begun.
+    /// How many bytes may be read ahead for one more reader. More bytes would be evicted before
+    /// they are used, because each reader also needs the piece that it has begun.
     fn ahead_share(&self) -> usize {
         (self.reads.borrow().room / (self.cursors.borrow().weight() + 1) / 2).min(AHEAD_BYTES_MAX)
     }

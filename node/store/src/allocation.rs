@@ -1,4 +1,5 @@
-//! Gives the active segment its disk space: ahead of the batches, as far as the owner of the space (`space.rs`) allows.
+//! Preallocates disk space for the active segment, as far as the owner of the space (`space.rs`)
+//! allows.
 //!
 //! Invariant: space is allocated before a batch is built, so a full disk refuses batches and loses none. Only the first batches of a
 //! segment may be acknowledged before that (`commit/early.rs`).
@@ -17,29 +18,34 @@ use crate::log::{OpenLog, OpenLogState};
 use crate::space::Recall;
 
 const PAGE: u64 = PAGE_BYTES as u64;
-/// The least and the most that a segment wants ahead: little for a log that trickles, few extents for one that streams.
+/// The limits of a segment's preallocated space. A slow log takes little space, and a fast log gets
+/// few extents.
 const AHEAD_BYTES_MIN: u64 = 16 << 10;
 const AHEAD_BYTES_MAX: u64 = 32 << 20;
-/// What a log that is committed apart has ahead. The metadata log can go on for hours in it after the disk is full, so the node
-/// still learns who leads its partitions.
+/// The preallocated space of a log with its own committer, such as the metadata log. That log can
+/// continue in this space for hours after the disk is full, so the node still learns who leads its
+/// partitions.
 const AHEAD_APART_BYTES: u64 = 4 << 20;
-/// That log asks for more ahead of time only while the disk has so much free space.
+/// A log with its own committer extends its preallocated space only while the disk has this much
+/// free space.
 const APART_FREE_BYTES_MIN: u64 = 256 << 10;
-/// A segment begins with one in this many bytes of the segment before it.
+/// A new segment preallocates the size of the previous segment divided by this number.
 const FIRST_SHARE: u64 = 8;
-/// The next step is taken when one in this many bytes of the last step is left.
+/// The next allocation begins when the space left is the last allocation divided by this number.
 const LEFT_SHARE: u64 = 4;
-/// [`Cursor::allocated`] on a file system without fallocate: writes extend the file, page by page, zeros included.
+/// The value of [`Cursor::allocated`] on a file system without fallocate. Writes then extend the
+/// file by whole pages, padded with zeros.
 const UNLIMITED: u64 = u64::MAX;
 
 impl OpenLogState {
-    /// The bytes that the segment has ahead of its batches.
+    /// The preallocated bytes after the segment's batches.
     fn ahead(&self) -> u64 {
         let Cursor { built, allocated, .. } = self.writer.cursor();
         if allocated == UNLIMITED { 0 } else { allocated - built }
     }
 
-    /// The bytes that the segment wants ahead: as many as this writer has put into it, and the page that they end in.
+    /// The bytes that the segment wants to preallocate: as many as this writer has written to it,
+    /// plus one page.
     fn wanted_ahead(&self) -> u64 {
         let Cursor { segment, opened_at, built, .. } = self.writer.cursor();
         let before = self.core.sealed_before(segment).filter(|_| opened_at == 0);
@@ -49,7 +55,8 @@ impl OpenLogState {
 }
 
 impl OpenLog {
-    /// Takes disk for `bytes` more of the segment, and for some beyond. Makes its file where there is none.
+    /// Allocates disk space for `bytes` more of the segment, and preallocates some more. Creates
+    /// the segment's file if it does not exist.
     pub async fn take_disk(&self, bytes: u64) -> Result<(), StorageError> {
         if self.state.borrow().writer.cursor().has_space_for(bytes) {
             return Ok(());
@@ -58,7 +65,7 @@ impl OpenLog {
         if self.state.borrow().writer.cursor().has_space_for(bytes) {
             return Ok(());
         }
-        self.hold(0); // These bytes take what is ahead.
+        self.hold(0); // These bytes use up the preallocated space.
         let dir = self.log_dir();
         let Cursor { segment, built, has_file, .. } = self.state.borrow().writer.cursor();
         if !has_file {
@@ -114,7 +121,8 @@ impl OpenLog {
         Ok(())
     }
 
-    /// Begins the next step if the space ends soon. The log has just committed `bytes`.
+    /// Begins the next allocation if the preallocated space ends soon. The log has just committed
+    /// `bytes`.
     pub fn allocate_ahead(self: &Rc<Self>, state: &OpenLogState, bytes: u64) {
         let left = if self.is_apart() {
             AHEAD_APART_BYTES / 2 // A full disk leaves it at least this much.
@@ -146,9 +154,10 @@ impl OpenLog {
         });
     }
 
-    /// Cuts the segment's file to what it may keep ahead of its batches.
+    /// Cuts the segment's file to the preallocated space that the log may keep.
     pub async fn give_back(self: Rc<Self>, recall: Recall) {
-        // A log that waits for space itself holds none, unless it is suspended.
+        // A log that is itself waiting for space holds no preallocated space, unless it is
+        // suspended.
         let may_wait = |state: &OpenLogState| state.claim.held() > 0 && !self.is_suspended();
         self.until(|state| self.tasks.may_begin(Activity::Allocate) || !may_wait(state)).await;
         let Some(_allocating) = self.tasks.try_begin(Activity::Allocate) else { return };
@@ -158,7 +167,7 @@ impl OpenLog {
         let end = whole_pages(built + kept).max(built.next_multiple_of(PAGE));
         let is_open = self.state.borrow().writer.is_open() && !self.shard.closed.get();
         if is_open && end < allocated && allocated != UNLIMITED {
-            self.state.borrow_mut().writer.set_allocated(end); // Before the first wait: commits go on.
+            self.state.borrow_mut().writer.set_allocated(end); // Set first: commits continue.
             match self.cut_to_allocated().await {
                 Ok(()) => space.returned(),
                 Err(error) if error.may_pass() => {}
@@ -169,12 +178,13 @@ impl OpenLog {
         self.hold(kept.min(ahead));
     }
 
-    /// Takes the log out of the accounts of its directory.
+    /// Removes the log's claim on the space of its directory.
     pub fn release_space(&self) {
         self.log_dir().space().release(&mut self.state.borrow_mut().claim);
     }
 
-    /// Allocates what is granted ahead, if that reaches beyond `least`. A full disk is no error.
+    /// Preallocates the granted space, if that reaches beyond the position `least`. A full disk is
+    /// not an error.
     async fn step_beyond(&self, least: u64) -> Result<(), StorageError> {
         if self.is_apart() {
             return self.take_all_ahead().await;
@@ -190,7 +200,8 @@ impl OpenLog {
         self.try_to_allocate(least, built + granted).await
     }
 
-    /// Allocates [`AHEAD_APART_BYTES`], or all that the disk has. A restart frees that space, and producers must not get a part of it.
+    /// Allocates [`AHEAD_APART_BYTES`], or all space that the disk has left. A restart frees this
+    /// space, and producers must not get any of it.
     async fn take_all_ahead(&self) -> Result<(), StorageError> {
         let wanted = self.state.borrow().writer.cursor().built + AHEAD_APART_BYTES;
         let mut step = AHEAD_APART_BYTES;
@@ -202,7 +213,8 @@ impl OpenLog {
         Ok(())
     }
 
-    /// Allocates the whole pages of the segment below `end`, if they reach beyond `least`. A full disk is no error.
+    /// Allocates the whole pages of the segment below `end`, if they reach beyond `least`. A full
+    /// disk is not an error.
     async fn try_to_allocate(&self, least: u64, end: u64) -> Result<(), StorageError> {
         let dir = self.log_dir();
         let segment_bytes = u64::from(self.state.borrow().core.config().segment_bytes);
@@ -225,7 +237,7 @@ impl OpenLog {
         }
     }
 
-    /// Notes that the log has at most `bytes` ahead.
+    /// Notes that the log has at most `bytes` of preallocated space.
     fn hold(&self, bytes: u64) {
         self.log_dir().space().reduce(&mut self.state.borrow_mut().claim, bytes);
         self.tasks.notify();

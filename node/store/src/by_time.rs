@@ -15,13 +15,14 @@ use crate::error::{Action, ReadError, StorageError};
 use crate::log::Log;
 use crate::read::READ_BYTES_MAX;
 
-/// The searches of one shard on one disk. Each holds one read.
+/// The most searches of one shard on one disk. Each search holds one read in memory.
 pub(crate) const SEARCHES_AT_ONCE: usize = 32;
 
-/// A batch that decompresses to more is searched on another thread. gzip needs 0.4 ms for these bytes.
+/// A batch that decompresses to more than this size is searched on another thread. gzip needs 0.4
+/// ms for this size.
 const INFLATED_HERE_BYTES_MAX: usize = 256 << 10;
 
-/// The record that a search wants of a batch.
+/// Which record of a batch a search wants.
 #[derive(Clone, Copy)]
 enum Sought {
     /// The first one at or after this time.
@@ -31,8 +32,8 @@ enum Sought {
 }
 
 impl Log {
-    /// The first record at or after `timestamp`: its offset, its timestamp, and the epoch of its
-    /// batch. Looks below `below` only.
+    /// Finds the first record at or after `timestamp`, below the offset `below`. Returns its
+    /// offset, its timestamp, and the leader epoch of its batch.
     pub async fn offset_for_timestamp(
         &self,
         timestamp: Timestamp,
@@ -43,7 +44,7 @@ impl Log {
         self.despite_retention(async || self.find_timestamp(timestamp, below).await).await
     }
 
-    /// Looks again where that failed while retention removed segments.
+    /// Repeats a search that failed while retention removed segments.
     async fn despite_retention<T>(
         &self,
         look: impl AsyncFn() -> Result<T, ReadError>,
@@ -65,7 +66,8 @@ impl Log {
         let log = &self.0;
         let mut from = log.state.borrow().core.local_start();
         loop {
-            // The first segment that holds such a timestamp, and where in it to start.
+            // Find the first segment that holds such a timestamp, and the offset at which to start
+            // in it.
             let (located, start) = {
                 let state = log.state.borrow();
                 (state.core.locate(from), state.core.local_start())
@@ -80,7 +82,8 @@ impl Log {
                 continue;
             }
             let mut at = times.floor(timestamp).max(start);
-            // The index usually leads to the batch before the wanted one. Where times do not grow, the way is longer.
+            // The index usually leads to the batch before the wanted one. If the timestamps do not
+            // grow, the search must read further.
             let mut read_bytes = PAGE_BYTES;
             while at < below {
                 let out = self.read_on_within(at, below, read_bytes).await?;
@@ -100,7 +103,8 @@ impl Log {
         }
     }
 
-    /// The record with the largest timestamp (the first of them): its offset, timestamp and epoch.
+    /// Finds the first record with the largest timestamp. Returns its offset, timestamp and leader
+    /// epoch.
     pub async fn offset_of_max_timestamp(
         &self,
         below: Offset,
@@ -114,7 +118,7 @@ impl Log {
         self.despite_retention(look).await
     }
 
-    /// That record's timestamp.
+    /// The largest timestamp of the local records.
     pub async fn largest_timestamp(&self) -> Result<Option<Timestamp>, ReadError> {
         let _turn = self.0.disk().searching.acquire().await;
         let _reading = self.0.tasks.begin(Activity::Read).await;
@@ -138,7 +142,7 @@ impl Log {
             if !self.may_be_removed(last.offset).await? {
                 return Ok(Some(last.timestamp));
             }
-            // No batch before an index entry is later than that entry.
+            // No batch before an index entry has a later timestamp than that entry.
             let from = if self.may_be_removed(before).await? { located.base } else { before };
             let mut at = from.max(self.local_start());
             let end = located.next.unwrap_or(self.log_end());
@@ -171,7 +175,7 @@ impl Log {
         start: Offset,
     ) -> Result<Option<(Offset, Timestamp, LeaderEpoch)>, ReadError> {
         for (positions, header) in headers(parts) {
-            // Control records have their time and offset as all others, for Kafka too.
+            // Control records count like all other records, as in Kafka.
             if has_records(&header, start) && header.max_timestamp >= timestamp {
                 let batch = batch_at(parts, positions);
                 let found = self.search(&header, batch, Sought::From(timestamp), start).await?;
@@ -224,7 +228,8 @@ impl Log {
                 let path = self.0.path().to_path_buf();
                 Err(StorageError::Exhausted { action: Action::Read, path, source }.into())
             }
-            // Its checksum is right, so it is served. A consumer that begins with it misses no record.
+            // The batch's checksum is correct, so the batch is served. A consumer that begins with
+            // it misses no record.
             Err(_) => Ok(Some((header.base_offset.max(start), header.max_timestamp))),
         }
     }
@@ -258,7 +263,7 @@ fn has_records(header: &BatchHeader, start: Offset) -> bool {
     header.count > 0 && header.last_offset() >= start
 }
 
-/// The batch at these positions of the parts. It is copied if it spans several.
+/// The batch at these positions of the parts. It is copied if it spans several parts.
 fn batch_at(parts: &[Bytes], positions: Range<usize>) -> Bytes {
     let slices = within(parts, positions).zip(parts).filter(|(slice, _)| !slice.is_empty());
     match &slices.map(|(slice, part)| part.slice_ref(slice)).collect::<Vec<_>>()[..] {

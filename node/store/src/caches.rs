@@ -1,5 +1,5 @@
-//! What a shard keeps in memory of its logs. Open files and indexes have limits of their own. Cached records (`tails.rs`,
-//! `read_cache.rs`) take the memory that nothing else uses.
+//! The caches of a shard's logs. Open files and indexes have their own limits. Cached records
+//! (`tails.rs`, `read_cache.rs`) take the memory that nothing else uses.
 
 use std::cell::OnceCell;
 use std::ops::Range;
@@ -15,23 +15,25 @@ use crate::indexes::Indexes;
 use crate::log::{Log, OpenLog, OpenLogState};
 use crate::store::Shard;
 
-/// How long a segment's file waits for a file descriptor, and how often it is tried. Past that its log waits, as for
-/// space on a full disk.
+/// How long opening a segment waits for a file descriptor, and how often it retries. After that
+/// time, the log waits as it does on a full disk.
 const FILES_PATIENCE: Duration = Duration::from_secs(1);
 const FILES_RETRY: Duration = Duration::from_millis(10);
 
-/// One in so many bytes of the memory is for indexes of sealed segments, and one for those of active ones.
+/// The indexes of sealed segments get the memory divided by this number. The indexes of active
+/// segments get the same amount.
 pub(crate) const INDEXES_SHARE: usize = 16;
 
-/// Records are evicted while more than this part of the memory is in use.
+/// Records are evicted while more than this many eighths of the memory are in use.
 pub(crate) const FILLED_EIGHTHS: usize = 6;
-/// Up to this part, free buffers are kept for reuse. The rest is for bursts, and for the allocator.
+/// Free buffers are kept for reuse up to this many eighths of the memory. The rest is for bursts,
+/// and for the allocator.
 const RESIDENT_EIGHTHS: usize = 7;
 /// Cached records keep one in this many bytes of the memory, whatever else needs it.
 const KEPT_SHARE: usize = 16;
 /// Reads from disk take at most one in this many bytes of the cache, so that a replay does not evict the tails.
 const READS_SHARE: usize = 4;
-/// Commits evict records each time that they have added one in this many bytes of the memory.
+/// Commits evict records each time they have added one in this many bytes of the memory.
 const GROWTH_SHARE: usize = 4096;
 
 impl Shard {
@@ -44,8 +46,8 @@ impl Shard {
         }
     }
 
-    /// Evicts records until they fit beside all other uses of the memory. An evicted buffer is such a use until its last slice
-    /// is dropped.
+    /// Evicts records until they fit beside all other uses of the memory. An evicted buffer counts
+    /// as another use until its last slice is dropped.
     pub fn shrink_cache(&self) {
         let limit = self.memory_bytes.get();
         let unbuffered = self.foreign_bytes.get() + self.index_bytes();
@@ -66,7 +68,8 @@ impl Shard {
         self.indexes.borrow().weight() + self.active_indexes.get()
     }
 
-    /// A segment's file, open for reading and writing in the log's present way; made if `create`.
+    /// Opens a segment's file for reading and writing, with direct I/O or through the page cache as
+    /// the log needs now. Creates the file if `create` is set.
     pub async fn file(
         &self,
         log: &OpenLog,
@@ -96,19 +99,20 @@ impl Shard {
         Ok(file)
     }
 
-    /// Lets a segment's file go.
+    /// Drops a segment's file, indexes and cached reads from the caches.
     pub fn forget_file(&self, log: u64, base: Offset) {
         self.files.borrow_mut().remove((log, base));
         self.indexes.borrow_mut().remove((log, base));
         self.reads.borrow_mut().forget(log, Some(base));
     }
 
-    /// Lets go what was kept of a log's segments from the one at `base` on, and all that was read ahead.
+    /// Drops the cached files and indexes of a log's segments from `base` on, and all of the log's
+    /// read-ahead.
     pub fn forget_segments(&self, log: u64, base: Offset) {
         self.forget_between(log, &(base..Offset(i64::MAX)));
     }
 
-    /// The same for the segments with these base offsets.
+    /// As `forget_segments`, for the segments with these base offsets.
     pub fn forget_between(&self, log: u64, bases: &Range<Offset>) {
         let goes = |(owner, at): &(u64, Offset)| *owner == log && bases.contains(at);
         self.files.borrow_mut().forget(goes);
@@ -117,7 +121,7 @@ impl Shard {
         self.reads.borrow_mut().forget(log, None);
     }
 
-    /// Lets everything of a log go.
+    /// Drops everything that is cached for a log.
     pub fn forget_log(&self, log: u64) {
         self.files.borrow_mut().forget(|(owner, _)| *owner == log);
         self.indexes.borrow_mut().forget(|(owner, _)| *owner == log);
@@ -140,7 +144,7 @@ impl Shard {
         indexes
     }
 
-    /// The same for indexes that may be kept already, with less memory.
+    /// Caches indexes, and updates their size if they are already cached.
     pub fn keep_grown_indexes(&self, log: u64, base: Offset, indexes: &Rc<Indexes>) {
         let mut kept = self.indexes.borrow_mut();
         kept.put((log, base), indexes.clone(), indexes.memory());
@@ -156,8 +160,8 @@ impl Log {
 }
 
 impl OpenLog {
-    /// Counts the memory of the active segment's indexes, after what may have changed it. Where those of all logs
-    /// take too much, the ones that grew keep fewer entries, until they take no more than before.
+    /// Recounts the memory of the active segment's indexes. If the active indexes of all logs
+    /// exceed their limit, indexes that have grown are thinned until they take no more than before.
     pub fn count_indexes(&self, state: &mut OpenLogState) {
         let before = state.index_bytes;
         let mut memory = state.core.active().index_memory();
@@ -170,7 +174,7 @@ impl OpenLog {
             state.core.thin_indexes();
             let thinned = state.core.active().index_memory();
             if thinned >= memory {
-                break; // As few as there may be.
+                break; // The indexes cannot be thinned further.
             }
             memory = thinned;
         }

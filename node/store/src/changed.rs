@@ -1,6 +1,8 @@
-//! The logs that housekeeping looks at. A log without writes costs nothing each second, and nothing at a checkpoint.
+//! The logs that housekeeping visits. A log without writes costs nothing at a tick, and nothing at
+//! a checkpoint.
 //!
-//! Invariant: a log that is not among the changed ones has no unflushed records, and its directory has noted its offsets.
+//! Invariant: a log that is not in the set of changed logs has no unflushed records, and its
+//! directory has noted its offsets.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -51,7 +53,8 @@ impl Store {
         }
     }
 
-    /// How often a log was listed, as for housekeeping. Logs without writes must not add to it, except for retention.
+    /// How many logs were listed so far, for example by housekeeping. Logs without writes must not
+    /// add to this count, except for retention.
     pub fn visits(&self) -> u64 {
         self.shard().visits.get()
     }
@@ -62,7 +65,7 @@ impl Store {
         logs
     }
 
-    /// The logs of a set. Those that were closed leave it.
+    /// The open logs of a set. Closed logs are removed from the set.
     fn open_of(&self, set: &LogSet) -> Vec<Log> {
         let logs = self.shard().logs.borrow();
         let mut open = Vec::new();
@@ -76,7 +79,7 @@ impl Store {
 }
 
 impl OpenLog {
-    /// Has housekeeping look at this log.
+    /// Adds this log to the logs that housekeeping visits.
     #[inline]
     pub fn mark_changed(&self) {
         if !self.is_changed.replace(true) {
@@ -84,7 +87,7 @@ impl OpenLog {
         }
     }
 
-    /// Has housekeeping look at this log, which has just been opened.
+    /// Sets up housekeeping for this log, which has just been opened.
     pub fn begin_housekeeping(&self) {
         self.follow_cleanup_policy();
         self.is_changed.set(false);
@@ -94,13 +97,14 @@ impl OpenLog {
         }
     }
 
-    /// Has the cleaner look at this log if, and only if, it is compacted.
+    /// Lists this log for the cleaner if it is compacted, and removes it from that list otherwise.
     pub fn follow_cleanup_policy(&self) {
         let is_compacted = self.state.borrow().core.config().compaction.is_some();
         self.shard.compacted.set(self.id, is_compacted);
     }
 
-    /// Its offsets have just been noted. They stay as they are until the next write, if all is flushed.
+    /// Removes the log from the changed logs if everything is flushed. Its offsets have just been
+    /// noted, and do not change until the next write.
     fn rest_if_flushed(&self) {
         let state = self.state.borrow();
         let is_flushed = state.writer.is_all_flushed();

@@ -1,4 +1,4 @@
-//! Closing logs: one whose topic is deleted, or all of them when the shard stops.
+//! Closes one log when its topic is deleted, or all logs when the shard stops.
 
 use std::rc::Rc;
 
@@ -15,15 +15,16 @@ use crate::tail::Tail;
 use crate::undelete;
 
 impl Store {
-    /// Closes a log and gives its directory up: renamed at once, removed after `file.delete.delay.ms`. Any number of
-    /// deletions may be asked for at once; a few run. The next log of this name waits for it. What a shutdown finds
-    /// undone is left to the next start.
+    /// Closes a log and deletes its directory. The directory is renamed at once, and removed after
+    /// `file.delete.delay.ms`. Any number of deletions may be requested at once, but only a few run
+    /// at a time. The next log of this name waits for the deletion. If a shutdown interrupts a
+    /// deletion, the next start finishes it.
     pub async fn delete(&self, log: Log) -> Result<(), StorageError> {
         self.delete_or_keep(log, None).await.map(drop)
     }
 
-    /// The same, but with `keep_free_percent` the directory is kept for an undelete, if the log is online and its volume has that
-    /// much free space. Returns whether it is kept.
+    /// As `delete`, but with `keep_free_percent`, the directory is kept for an undelete if the log
+    /// is online and its volume has that much free space. Returns whether the directory is kept.
     pub async fn delete_or_keep(
         &self,
         log: Log,
@@ -56,7 +57,7 @@ impl Store {
         given_up.map(|()| is_kept)
     }
 
-    /// Renames the directory of a closed log, which is to be removed.
+    /// Renames the directory of a closed log for removal.
     async fn give_up(&self, log: &Log) -> Result<(), StorageError> {
         let shard = &self.0;
         let inner = &log.0;
@@ -64,7 +65,8 @@ impl Store {
         let dir = inner.log_dir();
         dir.forget(&inner.topic, inner.partition.index);
         let retired = dir.retire(&inner.path(), &inner.topic, inner.partition.index).await;
-        // The next of its name finds it, and puts it aside.
+        // If the rename fails, the next log of this name finds the directory, and renames it as
+        // stray.
         let retired = retired.inspect_err(|_| dir.adopt(&inner.topic, inner.partition.index))?;
         if let Err(error) = dir.sync().await {
             shard.fail_dir(inner.dir(), &error);
@@ -78,8 +80,10 @@ impl Store {
         Ok(())
     }
 
-    /// Flushes and closes every log: files cut to size, indexes, producer snapshots and epochs
-    /// stored. From the call on nothing is appended. A disk that keeps failing is an error, soon. After `Ok` on every shard, [`crate::LogDir::close`] may mark the shutdown as clean.
+    /// Flushes and closes every log. The files are cut to size, and the indexes, producer snapshots
+    /// and epochs are stored. No append is accepted after this call. A disk that keeps failing
+    /// causes an error soon. After `Ok` on every shard, [`crate::LogDir::close`] may mark the
+    /// shutdown as clean.
     pub async fn shutdown(&self) -> Result<(), StorageError> {
         let shard = &self.0;
         shard.closed.set(true);
@@ -102,7 +106,7 @@ impl Store {
 }
 
 impl OpenLog {
-    /// Takes no more, and returns once nothing of this log is under way.
+    /// Stops accepting batches, and returns once no task works on this log.
     async fn close(&self) {
         {
             let mut state = self.state.borrow_mut();
@@ -110,7 +114,7 @@ impl OpenLog {
             state.writer.close();
             self.room(&state).give(waiting);
         }
-        self.tasks.notify(); // Whoever waits for its next write gives up.
+        self.tasks.notify(); // Tasks that wait for the log's next write give up.
         let _closing = self.tasks.begin(Activity::Close).await;
         let _suspended = self.tasks.begin(Activity::Suspend).await;
         let _exclusive = self.tasks.begin(Activity::Exclusive).await;
@@ -127,7 +131,8 @@ impl OpenLog {
         }
     }
 
-    /// Writes and flushes what waits, stores all that a clean shutdown stores, and closes.
+    /// Writes and flushes the waiting batches, stores the state of a clean shutdown, and closes the
+    /// log.
     async fn close_cleanly(self: Rc<Self>) -> Result<(), StorageError> {
         let is_taken =
             |state: &OpenLogState| !state.writer.has_queued() || !state.writer.is_online();
@@ -149,7 +154,8 @@ impl OpenLog {
             self.store_active().await
         };
         let result = store.await;
-        // What has failed before was dealt with then. At the end of a move, it may have been another directory.
+        // An earlier failure was already handled. At the end of a move, that failure may have been
+        // in another directory.
         let has_failed = matches!(self.state.borrow().writer.status(), LogState::Failed(_));
         if let Err(error) = &result
             && !has_failed
@@ -166,7 +172,7 @@ impl OpenLog {
         let sealed = {
             let mut state = self.state.borrow_mut();
             if !state.touched {
-                return Ok(()); // As it was opened: stored by the last shutdown, or never written.
+                return Ok(()); // The last shutdown stored the segment, or it was never written.
             }
             let end = state.core.end();
             let active = state.core.active().clone();

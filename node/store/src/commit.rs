@@ -48,10 +48,10 @@ const FAST_GROUPS: usize = 3;
 /// How many logs may create files, or allocate space, at once. Group commits need the rest of the
 /// kernel's workers.
 const PREPARED_AT_ONCE: usize = 48;
-/// How many logs in the page cache may flush at once. A stalled drive holds all those flushes, and new segments need
-/// the rest of the shard's operations on it.
+/// How many logs in the page cache may flush at once. A stalled drive holds all those flushes, and
+/// new segments need the rest of the shard's operations on that drive.
 const FLUSHED_AT_ONCE: usize = 32;
-/// How long until a write that found no space is tried again.
+/// The pause before a write that found no space is retried.
 const FULL_RETRY: Duration = Duration::from_millis(500);
 
 /// The queues and lanes of one log directory.
@@ -226,7 +226,7 @@ impl Committer {
         self.to_page_cache.wake_lanes();
     }
 
-    /// Counts a flush that is no part of a group.
+    /// Counts a flush that is not part of a group.
     pub fn count_flush(&self) {
         self.stats.borrow_mut().flushes += 1;
     }
@@ -388,9 +388,9 @@ impl Committer {
         let disk = &shard.disks[at];
         let others = self.groups.borrow_mut().begin(route, logs);
         let bytes = lane.members.iter().filter_map(|it| it.run.as_ref()).map(Run::len).sum();
-        // The drive's I/O scheduling is not told of the metadata log's commits. They happen twice a
-        // second even on an idle node, and must not slow down consumers that read from disk.
-        // A write to the page cache does not wait behind those reads either.
+        // The drive's I/O scheduling does not count the metadata log's commits. They happen twice a
+        // second even on an idle node, and must not slow down consumers that read from disk. A
+        // write to the page cache does not wait behind those reads either.
         let is_scheduled = !log.is_apart() && route != Route::PageCache;
         let _committing = is_scheduled.then(|| shard.config.dirs[at].drive().commit(bytes));
         let groups_max = if others < FAST_GROUPS { FAST_GROUPS } else { 2 * GROUPS_MAX };

@@ -1,4 +1,4 @@
-//! What a store is given, and what a log is opened with.
+//! The configuration of a store, and the parameters for opening a log.
 
 use std::sync::Arc;
 
@@ -16,13 +16,15 @@ use crate::producer_memory::ProducerLimit;
 pub struct StoreConfig {
     /// The directories, shared with the other shards: `log.dirs`, and the one of the metadata log.
     pub dirs: Vec<LogDir>,
-    /// A log that is in none of them is made in one of the first so many.
+    /// A new log is created in one of the first `dirs_for_new` directories.
     pub dirs_for_new: usize,
-    /// O_DIRECT for flushed logs; without it the page cache is used, under the same durability rule.
+    /// Whether flushed logs use O_DIRECT. If not, they use the page cache, with the same
+    /// durability.
     pub direct_io: bool,
-    /// This shard's memory at the start. The cache takes what other uses leave of it.
+    /// This shard's memory at the start. The cache takes the part that nothing else uses.
     pub memory_bytes: usize,
-    /// Bytes of batches written or waiting to be, at which [`crate::Log::room`] makes wait.
+    /// [`crate::Log::room`] waits once this many bytes of batches are being written or wait for
+    /// their write.
     pub waiting_bytes_max: usize,
     /// Bytes of disk for the journals of all shards in each log directory; 0 for none.
     pub journal_bytes: u64,
@@ -34,7 +36,7 @@ pub struct StoreConfig {
     pub retention_check_ms: i64,
     /// How often checkpoints are written.
     pub checkpoint_ms: i64,
-    /// How often they are written while high watermarks of replicated partitions move.
+    /// How often checkpoints are written while high watermarks of replicated partitions move.
     pub high_watermark_checkpoint_ms: i64,
     /// `producer.id.expiration.ms`.
     pub producer_expiration_ms: i64,
@@ -47,15 +49,16 @@ pub struct StoreConfig {
 }
 
 impl StoreConfig {
-    /// Usual values for `dirs`.
+    /// A configuration for `dirs` with default values.
     pub fn new(dirs: Vec<LogDir>) -> Self {
         Self {
             dirs_for_new: dirs.len(),
             dirs,
             direct_io: true,
             memory_bytes: 64 << 20,
-            // A group of 4 MiB takes about 2 ms to write and flush, one of 16 MiB 7 ms (measured on
-            // virtio NVMe); twice the former keeps the disk busy while acks leave.
+            // A group of 4 MiB takes about 2 ms to write and flush, and a group of 16 MiB takes 7
+            // ms (measured on virtio NVMe). Twice 4 MiB keeps the disk busy while the acks are
+            // sent.
             waiting_bytes_max: 8 << 20,
             journal_bytes: 2 << 30,
             routing: RouteLimits::default(),
@@ -71,11 +74,13 @@ impl StoreConfig {
     }
 }
 
-/// One in so many of the files that the process may have open is a segment that a shard keeps open. As many more
-/// may be in use at once; connections, journals and what is opened for a moment have the rest.
+/// The shards keep segment files open up to the process's limit of open files divided by this
+/// number. As many more may be in use at once. The rest is for connections, journals and files that
+/// are open briefly.
 const SEGMENT_FILES_SHARE: u64 = 16;
 
-/// Segment files that each of `shards` shards keeps open where the process may have `limit` files (`None`: any number).
+/// How many segment files each of `shards` shards keeps open, if the process may open `limit`
+/// files. `None` means no limit.
 pub fn segment_files(limit: Option<u64>, shards: usize) -> usize {
     let share = limit.map_or(usize::MAX, |limit| (limit / SEGMENT_FILES_SHARE) as usize);
     (share / shards).clamp(SEGMENT_FILES_MIN, SEGMENT_FILES_MAX)
@@ -84,41 +89,43 @@ pub fn segment_files(limit: Option<u64>, shards: usize) -> usize {
 const SEGMENT_FILES_MIN: usize = 4;
 const SEGMENT_FILES_MAX: usize = 1024;
 
-/// Which log to open, and how it is to behave.
+/// Which log to open, and with which configs.
 #[derive(Clone)]
 pub struct LogSpec {
     /// The topic's name, which names the directory.
     pub topic: Arc<str>,
     /// The topic's id and the partition's index.
     pub id: PartitionId,
-    /// Configs in force.
+    /// The topic's current configs.
     pub config: Arc<LogConfig>,
-    /// The epoch in which this node leads: it begins at the log's end. `NONE` where it does not.
+    /// The epoch in which this node leads, which begins at the log's end. `NONE` if this node does
+    /// not lead.
     pub leader_epoch: LeaderEpoch,
-    /// Where it may be.
+    /// Which log directory the log may be in.
     pub whereabouts: Whereabouts,
 }
 
-/// Which log directory a log may be in, as the cluster's metadata tells (KIP-858). One that is found is opened where
-/// it lies, whatever was told, unless the directory that was told is offline. This decides between several, and of one
-/// that is not found, which must not begin anew, empty, while its records are in a directory that is offline or not here.
+/// Which log directory a log may be in, according to the cluster's metadata (KIP-858). A log that
+/// is found is opened where it is, whatever the metadata says, unless the metadata names an offline
+/// directory. This value chooses between several copies. It also decides about a log that is not
+/// found, which must not start empty while its records are in an offline or missing directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Whereabouts {
-    /// It was never opened: any directory may have it.
+    /// The log was never opened, and may be created in any directory.
     New,
-    /// It was never opened, and belongs in the directory with this id.
+    /// The log was never opened, and belongs in the directory with this id.
     NewIn(Uuid),
-    /// It may have been opened before, in a directory that was not told.
+    /// The log may have been opened before, but the metadata names no directory.
     Untold,
-    /// The directory with this id.
+    /// The log is in the directory with this id.
     In(Uuid),
-    /// The same, or one that was not told; and other replicas have all of its records. So it may begin anew, and copy them,
-    /// unless the directory that has it may come back.
+    /// As `In` or `Untold`, but other replicas have all of the log's records. So the log may start
+    /// empty and copy them, unless the directory that has the log may come back.
     Copied(Option<Uuid>),
 }
 
 impl Whereabouts {
-    /// The id of the directory, where one was told.
+    /// The id of the directory, if the metadata names one.
     pub(crate) const fn directory(self) -> Option<Uuid> {
         match self {
             Self::NewIn(directory) | Self::In(directory) | Self::Copied(Some(directory)) => {

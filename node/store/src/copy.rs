@@ -1,7 +1,7 @@
-//! Appending what a leader has appended: whole batches, with their offsets and epochs as they are.
+//! A follower's appends: whole batches of the leader, with their offsets and epochs unchanged.
 //!
-//! Separate from [`Log::append`], which gives a batch its place. The metadata log's own batches come this way, too: Raft
-//! has placed them.
+//! This module is separate from [`Log::append`], which assigns the offsets. The metadata log's own
+//! batches also come this way, because Raft has assigned their offsets.
 
 use bytes::Bytes;
 use flowstone_batch::{BatchError, BatchHeader, crc_ok};
@@ -18,34 +18,36 @@ use crate::log::{Log, OpenLogState};
 pub struct Copied {
     /// The offset after the last batch.
     pub end: Offset,
-    /// The epoch of the last batch that was copied; if none was, the latest epoch of the log (-1 where it has none).
+    /// The epoch of the last copied batch. If no batch was copied, it is the log's latest epoch, or
+    /// -1 if the log has none.
     pub last_epoch: LeaderEpoch,
 }
 
-/// Why batches of a leader were not appended. The log is as it was.
+/// Why batches of a leader were not appended. The log is unchanged.
 #[derive(Clone, Debug, Error)]
 pub enum CopyError {
-    /// The log takes nothing, as [`Log::append`] would say.
+    /// The log refuses appends, as in [`Log::append`].
     #[error(transparent)]
     Log(#[from] AppendError),
-    /// The first bytes are no batch of format v2.
+    /// The first bytes are not a batch of format v2.
     #[error("the leader sent an invalid record batch: {0}")]
     Batch(#[from] BatchError),
-    /// The first batch is not as it was written.
+    /// The first batch has a wrong checksum.
     #[error("the leader sent a batch at offset {0} with a wrong checksum")]
     Checksum(Offset),
-    /// The first batch does not go on where the log ends.
+    /// The first batch does not continue the log.
     #[error("the leader sent a batch that this log cannot hold: {0}")]
     Place(#[from] NotCopied),
 }
 
 impl Log {
-    /// Appends whole batches of the leader of `leader_epoch`. Synchronous, as [`Log::append`]; the watcher is told when
-    /// they are durable.
+    /// Appends whole batches from the leader of `leader_epoch`. Like [`Log::append`], this never
+    /// waits. The watcher is told when the batches are durable.
     ///
-    /// A batch of a later epoch is left out, with all behind it: the answer may have been sent after that leader had lost
-    /// its leadership (KAFKA-18723). So is one that the answer cuts off. Of a batch that is not right, the log takes
-    /// those before it; the error comes when it is the first one.
+    /// A batch of a later epoch is ignored, with all batches after it, because the response may
+    /// have been sent after that leader lost its leadership (KAFKA-18723). An incomplete last batch
+    /// is ignored too. If a batch is invalid, the batches before it are appended. An error is
+    /// returned only if the first batch is invalid.
     pub fn append_as_follower(
         &self,
         mut batches: Bytes,
@@ -81,7 +83,8 @@ impl Log {
 }
 
 impl OpenLogState {
-    /// Takes the first of these batches out and gives it its place; `None` where nothing more is to be copied.
+    /// Removes the first batch from `batches`, and places it in the log. `None` if there is nothing
+    /// more to copy.
     fn copy_first(
         &mut self,
         batches: &mut Bytes,

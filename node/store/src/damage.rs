@@ -1,8 +1,9 @@
 //! Tracks the damaged segments of an open log, and schedules their repairs (`repair.rs`).
 //!
-//! A read, an upload or a compaction that fails on a segment calls [`OpenLog::read_failed`]. The offset is then read again from time to
-//! time. The damage counts until that read or a repair succeeds, or until the log no longer has the offset. A restart forgets it,
-//! unless a whole segment is lost (`shortened.rs`).
+//! A read, an upload or a compaction that fails on a segment calls [`OpenLog::read_failed`]. The
+//! offset is then read again from time to time. The damage counts until that read or a repair
+//! succeeds, or until the log no longer has the offset. A restart forgets the damage, unless a
+//! whole segment is lost (`shortened.rs`).
 //!
 //! No checksum covers a batch's leader epoch, or the checkpoint of the epochs. A batch that contradicts the checkpoint is therefore
 //! only in doubt: consumers get it, as in Kafka, and a repair compares it with another replica.
@@ -26,7 +27,8 @@ use crate::log::{Log, OpenLog, OpenLogState};
 use crate::store::Store;
 use crate::transactions;
 
-/// The first pause before damage is read again, and before a repair is tried again. Each doubles up to its limit.
+/// The first pause before damage is read again, and before a repair is tried again. Each pause
+/// doubles up to its limit.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const CHECK_PAUSE_MAX: Duration = Duration::from_mins(1);
 /// The longest pause between two repairs. It is long, because a repair reads the whole segment.
@@ -52,7 +54,8 @@ struct Found {
     repair: Attempts,
     /// Why the last repair has failed.
     why_not: Option<String>,
-    /// Set if only a new copy repairs the damage, and another replica is intact there: when a leader next tries to hand over.
+    /// When a leader next tries to hand over its leadership. Set only if the damage needs a new
+    /// copy, and another replica has those records intact.
     hand_over: Option<Attempts>,
 }
 
@@ -64,7 +67,7 @@ impl Found {
 
 impl DamagedSegments {
     /// An offset of the segment at `base` at which reads have failed.
-    pub fn unreadable_in(&self, base: Offset) -> Option<Offset> {
+    pub fn unreadable_offset_in(&self, base: Offset) -> Option<Offset> {
         self.0.get(&base).filter(|it| it.check.is_some()).map(|it| it.offset)
     }
 
@@ -189,13 +192,15 @@ impl Log {
         self.0.state.borrow().damaged.0.values().find(|it| it.check.is_some())?.why_not.clone()
     }
 
-    /// Whether the log must copy its records again, and another replica has those that are damaged here.
+    /// Whether the log must copy its records again, and another replica has the records that are
+    /// damaged here.
     pub fn awaits_copy(&self) -> bool {
         self.0.state.borrow().damaged.0.values().any(|it| it.hand_over.is_some())
     }
 
-    /// Whether a leader with this log should try to hand over now, because it awaits a copy. Each `true` delays the next one longer,
-    /// because the successor may be damaged too.
+    /// Whether a leader with this log should try to hand over its leadership now, because it awaits
+    /// a copy. Each `true` doubles the pause before the next attempt, because the successor may be
+    /// damaged too.
     pub fn take_hand_over(&self) -> bool {
         let damaged = &mut self.0.state.borrow_mut().damaged.0;
         let first = damaged.values_mut().find_map(|it| it.hand_over.as_mut());

@@ -1,4 +1,4 @@
-//! A log directory, from its start to its clean shutdown or its failure. All shards share it.
+//! A log directory, from its opening to its clean shutdown or its failure. All shards share it.
 //!
 //! Its mutexes are held for a map operation, never across an await.
 
@@ -42,11 +42,11 @@ pub struct LogDir(Arc<SharedLogDir>);
 struct SharedLogDir {
     path: PathBuf,
     directory_id: Uuid,
-    /// The marker of the clean shutdown before this start, as it was.
+    /// The text of the clean-shutdown marker that this start has found.
     marker: Option<String>,
-    /// A write or flush failed here in an earlier run, and no clean stop came since.
+    /// Whether a write or flush failed here in an earlier run, with no clean shutdown since.
     distrusted: bool,
-    /// The write or flush that failed, after which nothing here is believed or written any more.
+    /// The first write or flush that failed. After it, nothing here is trusted or written.
     failure: OnceLock<StorageError>,
     cordoned: AtomicBool,
     drive: Drive,
@@ -62,9 +62,9 @@ struct SharedLogDir {
 }
 
 impl LogDir {
-    /// Opens a directory, making it where it is missing: takes the clean-shutdown marker away, reads
-    /// the checkpoints, and removes what waited for removal. Once per process, before any
-    /// [`crate::Store`] uses it.
+    /// Opens a directory, and creates it if it is missing. Removes the clean-shutdown marker, reads
+    /// the checkpoints, and removes the directories that are marked for removal. Call this once per
+    /// process, before any [`crate::Store`] uses the directory.
     pub async fn open(path: impl Into<PathBuf>, directory_id: Uuid) -> Result<Self, StorageError> {
         let path = path.into();
         if !fs::exists(&path).await.map_err(StorageError::io(Action::Find, &path))? {
@@ -78,7 +78,8 @@ impl LogDir {
         let has = |name: &str| entries.iter().any(|entry| entry.name == name);
         let mut marker = None;
         if has(names::CLEAN_SHUTDOWN) {
-            // Removed before anything is written: a crash from here on is not a clean shutdown.
+            // The marker is removed before anything is written, so a later crash does not look like
+            // a clean shutdown.
             let file = path.join(names::CLEAN_SHUTDOWN);
             // The marker of a restored copy does not show that the logs are whole.
             let text = read_text(&file).await?;
@@ -118,8 +119,8 @@ impl LogDir {
         Ok(dir)
     }
 
-    /// One that cannot be opened: it is offline from the start, and nothing in it is touched. `directory_id` is zero
-    /// where it could not be read.
+    /// A directory that cannot be opened. It is offline from the start, and nothing in it is
+    /// touched. `directory_id` is zero if it could not be read.
     pub fn offline(path: impl Into<PathBuf>, directory_id: Uuid, error: StorageError) -> Self {
         let path = path.into();
         error!(dir = %path.display(), %error, "the log directory is offline, with all its partitions. Check the disk, then restart");
@@ -131,12 +132,13 @@ impl LogDir {
         }))
     }
 
-    /// Where it is.
+    /// The directory's path.
     pub fn path(&self) -> &Path {
         &self.0.path
     }
 
-    /// Its own id (KIP-858); zero for one that was offline from the start and does not tell it.
+    /// The directory's id (KIP-858). It is zero if the directory was offline from the start and its
+    /// id is unknown.
     pub fn directory_id(&self) -> Uuid {
         self.0.directory_id
     }
@@ -166,7 +168,7 @@ impl LogDir {
         &self.0.reserve
     }
 
-    /// What its disk is doing.
+    /// The progress of its disk's commits and reads.
     pub(crate) fn progress(&self) -> &Progress {
         &self.0.progress
     }
@@ -181,7 +183,7 @@ impl LogDir {
         &self.0.saved
     }
 
-    /// Whether it was shut down cleanly before it was opened.
+    /// Whether the directory was shut down cleanly before it was opened.
     pub fn was_clean(&self) -> bool {
         self.0.marker.is_some()
     }
@@ -191,19 +193,19 @@ impl LogDir {
         self.0.cordoned.load(Ordering::Relaxed)
     }
 
-    /// Sets that.
+    /// Sets [`LogDir::is_cordoned`].
     pub fn cordon(&self, is_cordoned: bool) {
         self.0.cordoned.store(is_cordoned, Ordering::Relaxed);
     }
 
-    /// Whether nothing that is not sealed is believed here: see [`LogDir::fail`].
+    /// Whether only sealed segments can be trusted here: see [`LogDir::fail`].
     pub(crate) fn is_distrusted(&self) -> bool {
         self.0.distrusted
     }
 
-    /// Takes the directory offline, on all shards: a write or flush of it failed, and a disk that fails a flush may
-    /// drop what other files had written, whose own flushes then succeed and lie (fsyncgate). Nothing here is
-    /// acknowledged, written or served any more until the process starts anew.
+    /// Takes the directory offline on all shards, after a write or flush has failed. A disk that
+    /// fails one flush may drop the writes of other files, whose own flushes then report success
+    /// (fsyncgate). Nothing here is acknowledged, written or served until the process restarts.
     pub(crate) fn fail(&self, error: &StorageError) {
         if self.0.failure.set(error.clone()).is_err() {
             return;
@@ -217,24 +219,24 @@ impl LogDir {
         });
     }
 
-    /// Why it is offline, if it is.
+    /// Why the directory is offline, if it is.
     pub fn failure(&self) -> Option<StorageError> {
         self.0.failure.get().cloned()
     }
 
-    /// The broker epoch of that clean shutdown (KIP-966), where it was written.
+    /// The broker epoch of the last clean shutdown (KIP-966), if the marker has one.
     pub fn clean_broker_epoch(&self) -> Option<i64> {
         decode_clean_shutdown(self.0.marker.as_ref()?).filter(|epoch| *epoch >= 0)
     }
 
-    /// Writes the checkpoints and the marker of a clean shutdown. The last thing a process does
-    /// here: after every shard's [`crate::Store::shutdown`] returned `Ok`.
+    /// Writes the checkpoints and the clean-shutdown marker. This must be the process's last use of
+    /// the directory, after every shard's [`crate::Store::shutdown`] has returned `Ok`.
     pub async fn close(&self, broker_epoch: i64) -> Result<(), StorageError> {
         if let Some(error) = self.failure() {
             return Err(error);
         }
         self.rewrite_checkpoint().await?;
-        // The marker does not speak of what was not opened since the crash.
+        // The marker does not cover partitions that were not opened since the last crash.
         for (topic, index) in self.unrecovered() {
             let path = self.path().join(names::partition_dir(&topic, index));
             if fs::exists(&path).await.map_err(StorageError::io(Action::Find, &path))? {
@@ -250,8 +252,8 @@ impl LogDir {
         write_file(self.path(), names::CLEAN_SHUTDOWN, text).await
     }
 
-    /// Puts the marker back that [`LogDir::open`] took away, if there was one: the start was refused, and no client was
-    /// served. The last thing a process does here, as [`LogDir::close`], and after the same.
+    /// Restores the marker that [`LogDir::open`] removed, if there was one. Use this when the start
+    /// was refused, and no client was served. The conditions of [`LogDir::close`] apply.
     pub async fn put_marker_back(&self) -> Result<(), StorageError> {
         if self.failure().is_some() {
             return Ok(());
@@ -263,25 +265,26 @@ impl LogDir {
         }
     }
 
-    /// Puts the names in it on stable storage.
+    /// Flushes the directory's entries.
     pub(crate) async fn sync(&self) -> Result<(), StorageError> {
         home::flush_names(self.path()).await
     }
 
-    /// Renames a partition's directory in it, on stable storage.
+    /// Renames a partition's directory, durably.
     pub(crate) async fn rename(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
         fs::rename(from, to).await.map_err(StorageError::io(Action::Rename, from))?;
         self.sync().await
     }
 }
 
-/// Locks a mutex that the shards share. A panic ends the process, so a poisoned one is only ever seen on the way out.
+/// Locks a mutex that the shards share. A panic ends the process, so a poisoned mutex is seen only
+/// while the process exits.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Has the next recovery of a partition, or of all of a log directory, believe nothing that is not sealed, and write
-/// it anew.
+/// Marks a partition or a whole log directory as distrusted. The next recovery trusts only sealed
+/// segments, and writes the other records again.
 pub(crate) async fn distrust(folder: &Path) -> Result<(), StorageError> {
     write_file(folder, names::DISTRUSTED, String::new()).await
 }

@@ -1,6 +1,7 @@
-//! Partition directories that no log uses: those that a crash left of deleted topics, and future directories.
+//! Removes partition directories that no log uses: directories of deleted topics that a crash has
+//! left, and future directories.
 //!
-//! Separate from [`crate::Store::delete`], which first has a log to close.
+//! This module is separate from [`crate::Store::delete`], which must first close a log.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -15,14 +16,16 @@ use crate::error::{Action, StorageError};
 use crate::load::remove;
 
 impl LogDir {
-    /// A new name here for a partition's directory that is given up. A start removes what has such a name.
+    /// A new path for a partition's directory that marks it for removal. Startup removes
+    /// directories with such a name.
     pub(crate) fn retired_path(&self, topic: &str, index: i32) -> PathBuf {
         let unique = u128::from_be_bytes(random_bytes());
         self.path().join(names::retired_dir(topic, index, unique, names::DELETE_DIR))
     }
 
-    /// Renames the partition directory at `path` for its removal, not flushed. Returns its new path, or `None` if it is gone:
-    /// a disk that has no space for the longer name gets some this way.
+    /// Renames the partition directory at `path` for removal, without a flush. Returns the new
+    /// path, or `None` if the directory is gone. If the disk has no space for the longer name, the
+    /// directory is removed at once.
     pub(crate) async fn retire(
         &self,
         path: &Path,
@@ -65,8 +68,8 @@ impl LogDir {
         Ok(to)
     }
 
-    /// Gives up the partition directories with these names, which no store has opened: renamed when it returns, on
-    /// stable storage, and removed meanwhile or with the next start.
+    /// Deletes the partition directories with these names, which no store has opened. They are
+    /// durably renamed when this returns. They are removed in the background, or at the next start.
     pub async fn discard(&self, directories: &[&str]) -> Result<(), StorageError> {
         let mut retired = Vec::with_capacity(directories.len());
         for name in directories {
@@ -92,8 +95,9 @@ impl LogDir {
     }
 }
 
-/// Removes a directory that still has its partition's name. The topic id goes last: after a crash, the next topic of this name
-/// would adopt segments that have none.
+/// Removes a directory that still has its partition's name. The topic id is removed last.
+/// Otherwise, after a crash, the next topic of this name would adopt the segments without a topic
+/// id.
 async fn remove_in_place(path: &Path) -> Result<(), StorageError> {
     let entries = fs::read_dir(path).await.map_err(StorageError::io(Action::List, path))?;
     let files = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name);

@@ -1,4 +1,5 @@
-//! What a shard keeps for each log directory. It is separate for each, so that a disk that hangs blocks its own logs only.
+//! A shard's state for one log directory. Each directory has its own, so that a hanging disk blocks
+//! only its own logs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -11,11 +12,14 @@ use crate::backlog::Backlog;
 use crate::room::Room;
 use crate::write_back::WriteBack;
 
-/// Logs opened at once, and logs closed or deleted at once: enough to keep a disk busy, few enough files and buffers.
+/// The most logs that are opened at once, and the most that are closed or deleted at once. This
+/// keeps a disk busy, and needs few files and buffers.
 pub const AT_ONCE: usize = 32;
-/// Directories of new logs that are made at once. The file system makes them one by one, and more only take CPU time from requests.
+/// The most directories of new logs that are created at once. The file system creates them one by
+/// one, so a higher limit would only take CPU time from requests.
 const NEW_AT_ONCE: usize = 4;
-/// Reads of one kind that a shard has in flight or in the scheduler. So a shard with many readers leaves turns to the others.
+/// The most reads of one kind that a shard has in flight or in the scheduler. So a shard with many
+/// readers leaves turns to the other shards.
 const READS_AT_ONCE: usize = 16;
 /// The limit of the backlog, in multiples of the room. One log can fill the room, and should not stop the others by itself.
 const BACKLOG_ROOMS: usize = 2;
@@ -24,12 +28,12 @@ const BACKLOG_ROOMS: usize = 2;
 pub struct Disk {
     /// Bytes of batches that are not durable yet, in logs that do not use the page cache.
     pub room: Room,
-    /// The same for the logs that do.
+    /// The same for the logs that use the page cache.
     pub cached_room: Room,
     /// Batches that wait for free space. They do not count in `room`, so they hold up no request for another log.
     pub backlog: Backlog,
     pub opening: Semaphore,
-    /// The same for logs that a write waits for.
+    /// As `opening`, for logs that a write waits for.
     pub opening_first: Semaphore,
     /// Held while the directory of a new log is made, unless a write waits for that log.
     pub creating: Semaphore,
@@ -41,7 +45,7 @@ pub struct Disk {
     pub hanging_reads: RefCell<BTreeSet<u64>>,
     /// Held by the log that is copied here from another log directory.
     pub receiving: Semaphore,
-    /// Held by the task that compacts its logs.
+    /// Held by the task that compacts this directory's logs.
     pub cleaning: Semaphore,
     /// When that task last found no more to do.
     pub cleaned_at: Cell<Option<Instant>>,
@@ -52,8 +56,8 @@ pub struct Disk {
     pub retired: RefCell<Vec<(Instant, PathBuf)>>,
     /// Held by the task that removes them.
     pub removing: Semaphore,
-    /// A task does its housekeeping now.
-    pub is_kept: Cell<bool>,
+    /// Whether a task does this directory's housekeeping now.
+    pub is_in_housekeeping: Cell<bool>,
     pub next_retention: Cell<Instant>,
     /// The logs whose local start has risen since the last tick.
     pub offloaded: RefCell<BTreeSet<u64>>,
@@ -71,7 +75,7 @@ impl Disk {
         self.room.used() + self.cached_room.used()
     }
 
-    /// One with nothing under way, that takes `waiting_bytes_max` bytes at a time.
+    /// An idle disk that admits `waiting_bytes_max` bytes at a time.
     pub fn new(waiting_bytes_max: usize) -> Self {
         Self {
             room: Room::new(waiting_bytes_max),
@@ -92,7 +96,7 @@ impl Disk {
             written_bytes: Cell::default(),
             retired: RefCell::default(),
             removing: Semaphore::new(1),
-            is_kept: Cell::default(),
+            is_in_housekeeping: Cell::default(),
             next_retention: Cell::default(),
             offloaded: RefCell::default(),
             noted_at: Cell::default(),

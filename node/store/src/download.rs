@@ -1,7 +1,8 @@
 //! Puts the records that a log has only in tiered storage back on its disk.
 //!
-//! Invariant: the log gets all of them or none. The files have temporary names until the last one is on stable storage, and they
-//! count once `flowstone-tiered` says so. Recovery removes both kinds of leftovers.
+//! Invariant: the log gets all of them or none. The files have temporary names until the last one
+//! is on stable storage, and they become part of the log once `flowstone-tiered` is updated.
+//! Recovery removes both kinds of leftovers.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ pub struct Download {
 }
 
 impl Download {
-    /// Begins with the log's start.
+    /// A download that begins at the log start offset.
     pub fn of(log: &Log) -> Self {
         let offsets = log.log_start()..log.local_start();
         Self { offsets, path: log.path(), done: Vec::new(), current: None }
@@ -134,7 +135,7 @@ impl Download {
             && !log.tasks.has(Activity::Pass)
     }
 
-    /// With an `end`, the file is cut there and flushed.
+    /// Writes to a temporary file. With an `end`, the file is cut there and flushed.
     async fn write(
         &self,
         log: &OpenLog,

@@ -1,6 +1,6 @@
 //! Makes the tasks of all shards wait for a log directory's drive, as `flowstone_log::scheduling` and `flowstone_log::pacing` decide.
 //!
-//! A commit waits for no lock here. It only tells its bytes and its time.
+//! A commit waits for no lock here. It only reports its bytes and its time.
 
 use std::pin::pin;
 use std::sync::Mutex;
@@ -20,9 +20,11 @@ use flowstone_types::Instant;
 
 use crate::dir::{LogDir, lock};
 
-/// A request counts as in flight for at most this long. One that hangs, as on a bad sector, must not stop those of other logs.
+/// A request counts as in flight for at most this long. A request that hangs, for example on a bad
+/// sector, must not stop the requests of other logs.
 const TURN_MAX: Duration = Duration::from_millis(500);
-/// Requests that are in flight can extend a pause. A task follows that only so often, so that others cannot starve it.
+/// Requests in flight can extend a pause. A task waits for at most this many pauses, so that other
+/// tasks cannot starve it.
 const PAUSES_MAX: usize = 2;
 
 /// The drive of one log directory. Each commit of each shard writes here, so it has cache lines of its own.
@@ -34,7 +36,7 @@ pub(crate) struct Drive {
     scheduler: Mutex<Scheduler<Mailer<()>>>,
     pacer: Mutex<Pacer>,
     commit_bytes: AtomicUsize,
-    /// The pacer's last decision, for those who do not hold its lock.
+    /// The pacer's last decision, for tasks that do not hold its lock.
     extra_read_bytes: AtomicUsize,
     /// Until when commits are expected, on the monotonic clock.
     commits_until: AtomicU64,
@@ -49,7 +51,7 @@ pub(crate) struct Turn<'a> {
     bytes: usize,
 }
 
-/// The same for a group commit.
+/// A group commit counts as in flight until this is dropped.
 #[must_use]
 pub(crate) struct Committing<'a> {
     drive: &'a Drive,
@@ -64,7 +66,8 @@ impl Drive {
         Committing { drive: self, bytes, began: turn_began() }
     }
 
-    /// Waits until a request of `bytes` may begin. Cancel-safe. With the turn, a task must not wait for another of its class.
+    /// Waits until a request of `bytes` may begin. Cancel-safe. A task that holds a turn must not
+    /// wait for another turn of the same class.
     pub async fn turn(&self, class: Class, bytes: usize) -> Turn<'_> {
         if class == Class::Fetch {
             watch_stalls();
@@ -102,7 +105,7 @@ impl Drive {
         pacer.paused_until(work).since(now)
     }
 
-    /// The size of a request of background work now: whole pages.
+    /// The current size of a request of background work, in whole pages.
     pub fn step_bytes(&self) -> usize {
         self.commits().step_bytes()
     }

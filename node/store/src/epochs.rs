@@ -1,10 +1,12 @@
-//! Leader epochs that the checkpoint of a log lacks, or has too many of: corrected by its batches.
+//! Corrects a log's leader epoch checkpoint from its batches, if the checkpoint lacks epochs or has
+//! too many.
 //!
-//! Separate from recovery, which takes the epochs of what it reads again. The checkpoint is written when a segment is
-//! stored. If a crash came before that and the segment was believed all the same,
-//! the checkpoint lacks the epochs that began there. The next one that it knows then starts with a later
-//! segment. So only the segment before such a start is looked at: one read, where it is right. Where it is not, the one
-//! before it is looked at, too.
+//! This module is separate from recovery, which collects the epochs of the segments that it scans.
+//! The checkpoint is written when a segment is stored. If a crash came before that write, and the
+//! segment was still trusted, the checkpoint lacks the epochs that began in the segment. The next
+//! known epoch then starts with a later segment. So only the segment before such a start is
+//! checked, which takes one read if the checkpoint is right. If the checkpoint is wrong, the
+//! segment before that one is checked too.
 
 use std::path::Path;
 
@@ -18,9 +20,11 @@ use crate::error::{Action, StorageError};
 use crate::home::write_file;
 use crate::scan::SegmentScan;
 
-/// Removes the epochs that began at the log's `end` or later: a crash took their batches, or they never had any, and what
-/// comes next may be of another epoch. Adds what is missing. `sealed` are the segments of the log at `path` before the one at `active`, which `is_empty` or
-/// not; those that were read already know their largest timestamp.
+/// Adds the missing epochs, and removes the epochs that began at the log's `end` or later. Those
+/// lost their batches in a crash or never had any, and the next batch may have another epoch.
+/// `sealed` are the segments of the log at `path` before the segment at `active`. `is_empty` says
+/// whether the active segment is empty. Segments that were already scanned know their largest
+/// timestamp.
 pub(crate) async fn complete(
     path: &Path,
     sealed: &[Segment],
@@ -31,7 +35,8 @@ pub(crate) async fn complete(
     let nexts = sealed.iter().skip(1).map(|segment| segment.base).chain([active]);
     let mut is_changed = epochs.truncate_from_end(end);
     let segments: Vec<(&Segment, Offset)> = sealed.iter().zip(nexts).collect();
-    // From the newest on: what one adds makes the one before it suspect.
+    // Begin with the newest segment, because an epoch that is added makes the previous segment
+    // suspect.
     for (segment, next) in segments.into_iter().rev() {
         let is_suspect = epochs.starts_at(next) || (next == active && is_empty);
         if !is_suspect || segment.largest.is_some() {
@@ -39,7 +44,7 @@ pub(crate) async fn complete(
         }
         match look(path, segment, next, epochs).await {
             Ok(changed) => is_changed |= changed,
-            // Whoever reads it is told.
+            // A reader of this segment gets the error itself.
             Err(error) => {
                 warn!(log = %path.display(), %error, "cannot check the leader epochs of this log");
             }
@@ -54,7 +59,8 @@ pub(crate) async fn complete(
     Ok(())
 }
 
-/// Whether the segment's last batch is of another epoch than the checkpoint says. All of its epochs are added then.
+/// Whether the epoch of the segment's last batch differs from the checkpoint. If so, all epochs of
+/// the segment are added.
 async fn look(
     path: &Path,
     segment: &Segment,

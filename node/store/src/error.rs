@@ -1,4 +1,4 @@
-//! What can go wrong with storage, in types.
+//! The errors of storage.
 
 use std::fmt;
 use std::io;
@@ -9,26 +9,26 @@ use flowstone_log::Refused;
 use flowstone_types::{Offset, Uuid};
 use thiserror::Error;
 
-/// What was asked of the operating system.
+/// The file operation that was requested from the operating system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// To see whether something is there.
+    /// To check whether a file or directory exists.
     Find,
     /// To list a directory.
     List,
-    /// To open a file; to make one that is missing, too.
+    /// To open a file, or to create it if it is missing.
     Open,
     /// To read.
     Read,
     /// To make a directory.
     Make,
-    /// To reserve disk.
+    /// To allocate disk space.
     Allocate,
     /// To write.
     Write,
     /// To cut a file, or lengthen it.
     Cut,
-    /// To bring what was written to stable storage.
+    /// To flush written data to stable storage.
     Flush,
     /// To rename.
     Rename,
@@ -37,7 +37,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Whether it asks the disk to take or to keep something.
+    /// Whether the operation changes or flushes data on the disk.
     const fn is_write(self) -> bool {
         match self {
             Self::Find | Self::List | Self::Open | Self::Read => false,
@@ -70,62 +70,63 @@ impl fmt::Display for Action {
     }
 }
 
-/// Storage did not do what was asked. Clones share the cause.
+/// A storage operation has failed. Clones share the cause.
 #[derive(Clone, Debug, Error)]
 pub enum StorageError {
-    /// The operating system said no.
+    /// The operating system has returned an error.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         action: Action,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// The answer.
+        /// The operating system's error.
         source: Arc<io::Error>,
     },
-    /// The operating system had no file descriptor or no memory for it. Nothing is wrong with the disk: it is
-    /// tried again.
+    /// The operating system had no file descriptor or no memory. Nothing is wrong with the disk, so
+    /// the operation is retried.
     #[error("cannot {action} {}: {source}. This is tried again{}", path.display(), how_to_provide(source))]
     Exhausted {
-        /// What was tried.
+        /// The operation.
         action: Action,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// The answer.
+        /// The operating system's error.
         source: Arc<io::Error>,
     },
-    /// Older records are in tiered storage. As a leader, this broker would announce its local start as the log start
-    /// offset, and the records below it would be deleted.
+    /// Older records are in tiered storage, which this broker does not have. As a leader, it would
+    /// announce its local start as the log start offset, and the records below that offset would be
+    /// deleted.
     #[error(
         "the topic has remote.storage.enable=true, and this broker has no tiered storage. The replica's files are kept. \
          Set remote.log.storage.system.enable=true and name the store, or turn tiered storage off for the topic (tiered.md)"
     )]
     Tiered,
-    /// A checkpoint or identity file is not what it should be.
+    /// A checkpoint or an identity file is damaged.
     #[error("{} is damaged: {what}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// How.
+        /// A description of the damage.
         what: String,
     },
-    /// A log ends before what is known to have been on stable storage: the disk lost it, or somebody did. Nothing
-    /// of it is cut or moved.
+    /// A log ends before an offset that is known to have been on stable storage. The disk has lost
+    /// the records, or somebody has removed them. The log's files are not truncated or moved.
     #[error(
         "{} is damaged at byte {position} ({why}): records from offset {offset} on are missing, although everything \
          below offset {known} was flushed. {}",
         path.display(), how_to_give_up()
     )]
     DamagedLog {
-        /// The segment, or the directory where no segment is left.
+        /// The segment, or the directory if no segment is left.
         path: PathBuf,
-        /// Where in the file its good batches end.
+        /// The position in the file at which the valid batches end.
         position: u64,
-        /// The first offset that is not there.
+        /// The first missing offset.
         offset: Offset,
-        /// The log is known to have held everything below.
+        /// The log is known to have held everything below this offset.
         known: Offset,
-        /// What is there instead.
+        /// What was found instead of the next batch.
         why: &'static str,
     },
     /// The log has records of Kafka before 0.11. They are whole, and stay as they are.
@@ -136,8 +137,8 @@ pub enum StorageError {
         /// The version of the message format: 0 or 1.
         version: u8,
     },
-    /// A journal lacks what was on stable storage in it, and of no log in its directory is it known whether it has
-    /// that: nothing there is opened or changed.
+    /// A journal has lost flushed records, and it is unknown which logs they belong to. Nothing in
+    /// the log directory is opened or changed.
     #[error(
         "journal {} is damaged at byte {position}: flushed records may be lost, from unknown partitions. \
          Restore the log directory from a copy, or create an empty file {} in it to accept the loss, then restart",
@@ -146,7 +147,7 @@ pub enum StorageError {
     DamagedJournal {
         /// The journal's file.
         path: PathBuf,
-        /// Where in it.
+        /// The position of the damage in that file.
         position: u64,
     },
     /// Apache Kafka has run in this log directory since its journal was written. Nothing there is opened or changed.
@@ -156,18 +157,20 @@ pub enum StorageError {
         .0.display(), flowstone_log::names::JOURNAL, crate::dir::KAFKA_CHECKPOINT
     )]
     JournalBeforeKafka(PathBuf),
-    /// At the start, this log could not be read, and the journal has records for it. They stay there.
+    /// This log could not be read at startup, and the journal has records for it. The records stay
+    /// in the journal.
     #[error(
         "{0}. The newest records of this partition are still in the journal: repair the file, then restart"
     )]
     NotRedone(Arc<Self>),
-    /// The log is in none of the directories that are here, and was made before: begun anew it would lack its records.
+    /// The log was created before, but is in none of the available directories. A new, empty log
+    /// would lack its records.
     #[error(
         "the partition's directory is missing: {}. Bring that log directory back and restart, or delete the topic to accept the loss",
         told(*directory)
     )]
     Missing {
-        /// The id of the directory that it is in, where that is known.
+        /// The id of the log's directory, if it is known.
         directory: Option<Uuid>,
     },
     /// Several log directories have a log of this partition, and the metadata names none of them.
@@ -176,9 +179,9 @@ pub enum StorageError {
         one.display(), other.display()
     )]
     Twice {
-        /// One of them.
+        /// One of the partition's directories.
         one: PathBuf,
-        /// Another one.
+        /// Another directory of the partition.
         other: PathBuf,
     },
     /// A read from the disk of this log does not end.
@@ -190,13 +193,13 @@ pub enum StorageError {
     /// The store was shut down, or the log deleted.
     #[error("the log is closed")]
     Closed,
-    /// No space for what was to be written; it is tried again.
+    /// The disk has no space for a write. The write is retried.
     #[error("no space left for {}", .0.display())]
     DiskFull(PathBuf),
 }
 
 impl StorageError {
-    /// Turns an I/O error into one that says what was tried on what.
+    /// Adds the operation and the path to an I/O error.
     pub fn io(action: Action, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| {
@@ -212,8 +215,8 @@ impl StorageError {
         }
     }
 
-    /// Whether the disk refused to take or to keep something: what else it said yes to, and has not flushed yet, may
-    /// be gone with it.
+    /// Whether the disk has failed a write or a flush. Other writes that it has accepted and not
+    /// flushed may then be lost too.
     pub(crate) const fn is_failed_write(&self) -> bool {
         match self {
             Self::Io { action, .. } => action.is_write(),
@@ -234,8 +237,8 @@ impl StorageError {
         }
     }
 
-    /// Whether space, file descriptors or memory are all that is missing: what was tried works once they are
-    /// back.
+    /// Whether the error is a temporary lack of space, file descriptors or memory. The operation
+    /// works again once they are available.
     pub const fn may_pass(&self) -> bool {
         matches!(self, Self::DiskFull(_) | Self::Exhausted { .. })
     }
@@ -274,20 +277,21 @@ pub(crate) fn out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether the process, or the system, has too many open files. A flush of an open file never says so: what
-/// could not be flushed was not opened either.
+/// Whether the process, or the system, has too many open files. A flush of an open file never
+/// returns this error, so it always comes from opening the file.
 fn lacks_files(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(EMFILE | ENFILE))
 }
 
-/// Whether the system had no memory, or put off what was asked however often the runtime tried: nothing is known
-/// against the disk. Not enough for a flush, which may have lost the disk's own answer on the way.
+/// Whether the system had no memory, or kept deferring the operation although the runtime retried
+/// it. Such an error does not indicate a bad disk. A flush is the exception, because the disk's own
+/// result may have been lost.
 fn passes(error: &io::Error) -> bool {
     use io::ErrorKind::{Interrupted, OutOfMemory, WouldBlock};
     matches!(error.kind(), OutOfMemory | Interrupted | WouldBlock)
 }
 
-/// Whether an error is about what the process or the system lacks, and passes.
+/// Whether an error is a temporary lack of resources in the process or the system.
 pub(crate) fn is_exhausted(error: &io::Error) -> bool {
     lacks_files(error) || passes(error)
 }
@@ -304,19 +308,19 @@ fn how_to_provide(error: &io::Error) -> &'static str {
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
 
-/// Why a batch was not appended. Nothing of it is in the log.
+/// Why a batch was not appended. No part of the batch is in the log.
 #[derive(Clone, Debug, Error)]
 pub enum AppendError {
-    /// The log's rules forbid it.
+    /// The batch breaks a rule of the log.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// The disk is full, the process has too many open files, or the log is being truncated. Reading goes on, and so
-    /// does writing once that has passed.
+    /// The disk is full, the process has too many open files, or the log is being truncated. Reads
+    /// continue. Writes resume once the cause is gone.
     #[error(
         "the log cannot be written now: its disk is full, the broker has too many open files, or the log is being truncated"
     )]
     DiskFull,
-    /// A write or flush failed: the log takes no more (KAFKA_STORAGE_ERROR).
+    /// A write or flush has failed, so the log accepts no more batches (KAFKA_STORAGE_ERROR).
     #[error("the log is offline: {0}")]
     Offline(StorageError),
     /// The log was deleted, or the store shut down.
@@ -337,10 +341,10 @@ pub enum ReadError {
         offset: Offset,
         /// The log's first offset.
         start: Offset,
-        /// The offset after its last.
+        /// The offset after the log's last record.
         end: Offset,
     },
-    /// The disk did not give what it was given.
+    /// The disk has failed to return the stored data.
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// The records there are of message format v0 or v1.
@@ -351,14 +355,14 @@ pub enum ReadError {
         /// The version.
         version: u8,
     },
-    /// What the disk gave is no batch of this log: never served.
+    /// The bytes on disk are not a batch of this log. They are never served.
     #[error("corrupt batch near offset {offset}, at byte {position} of {}", path.display())]
     Corrupt {
         /// The segment's file.
         path: PathBuf,
-        /// Where in it.
+        /// The position in that file.
         position: u64,
-        /// The offset looked for.
+        /// The requested offset.
         offset: Offset,
     },
     /// The log was deleted, or the store shut down.

@@ -20,7 +20,8 @@ impl OpenLog {
         self.flush_segments(FlushScope::All).await
     }
 
-    /// Flushes the segments that have ended, and the name of the current one. Only a log in the page cache can need that.
+    /// Flushes the segments that have ended, and the name of the current segment. Only a log in the
+    /// page cache can need that.
     pub async fn flush_ended(self: &Rc<Self>) -> Result<(), StorageError> {
         if !self.state.borrow().writer.is_cached() {
             return Ok(());

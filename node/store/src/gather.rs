@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use flowstone_runtime::{local::Notify, spawn};
 
-/// Starts `job` for every item in the same turn of the shard, so that their I/O is one submission;
-/// returns the results in the items' order once all are done.
+/// Starts `job` for every item in the same turn of the shard, so that their I/O is one submission.
+/// Returns the results in the items' order once all are done.
 pub async fn gather<T, R, F>(items: Vec<T>, job: impl Fn(T) -> F) -> Vec<R>
 where
     R: 'static,

@@ -1,12 +1,14 @@
 //! Gives an open log to the store of another shard.
 //!
-//! First the log leaves this shard's journal, while it goes on in its segments. Then its commits pause, and its state goes to
-//! the other shard, with the batches that wait. That step changes no file, so a power loss finds nothing half done.
+//! First the log leaves this shard's journal, and writes directly to its segments. Then its commits
+//! pause, and its state moves to the other shard, with the waiting batches. That step changes no
+//! file, so a power loss leaves nothing half done.
 //!
 //! Invariants:
 //! - No journal of this shard has records of the partition. The next owner could not keep a replay from undoing its truncations.
-//! - No task of this shard refers to the log. The move waits for the end of the log's activities, and then takes the log out of
-//!   its last reference. A log that is still in use stays.
+//! - No task of this shard refers to the log. The move waits for the end of the log's activities,
+//!   and then takes the log out of its last reference. A log that is still in use stays on this
+//!   shard.
 
 use std::rc::Rc;
 
@@ -27,19 +29,19 @@ use crate::tail::Tail;
 use crate::tasks::Guard;
 use crate::traffic::LogTraffic;
 
-/// So much of a log's tail is copied to its next shard, for the readers at its end.
+/// This much of a log's tail is copied to its next shard, for the readers at its end.
 const TAIL_BYTES_MAX: usize = 128 << 10;
 
-/// How far a log is on its way to another shard.
+/// The progress of a log's move to another shard.
 #[derive(Default)]
 pub(crate) enum Departure {
     #[default]
     Stays,
-    /// Its commits go to its segments.
+    /// The log's commits go to its segments.
     AvoidsJournal,
-    /// The same, and no journal has its records.
+    /// As `AvoidsJournal`, and no journal has the log's records.
     Prepared,
-    /// The same, and it has no commits.
+    /// As `Prepared`, and the log has no commits.
     Paused { _suspended: Guard },
 }
 
@@ -68,7 +70,8 @@ struct MovingState {
 
 impl MovingState {
     fn of(state: OpenLogState) -> Self {
-        // Without `..`, so that a new field does not compile until it moves, or is at rest here.
+        // The pattern has no `..`. So a new field does not compile until it is either moved, or
+        // listed here as idle.
         let OpenLogState {
             core,
             writer,
@@ -126,20 +129,21 @@ impl MovingState {
 }
 
 impl Store {
-    /// Has these logs leave the journal. Returns those that have done so by `until`. Each of them must then be detached, or be
-    /// told to [`Log::stay`].
+    /// Takes these logs out of the journal. Returns the logs that have left it by `until`. Each of
+    /// them must then be detached, or resumed with [`Log::stay`].
     pub async fn prepare_to_detach(&self, logs: Vec<Log>, until: Instant) -> Vec<PartitionId> {
         let logs = gather(logs, |log| avoid_journal(log, until)).await;
         let logs = logs.into_iter().flatten().collect();
         gather(logs, |log| leave_journal(log, until)).await.into_iter().flatten().collect()
     }
 
-    /// Pauses the commits of prepared logs. It waits for the running ones until `until`.
+    /// Pauses the commits of prepared logs. Waits for running commits until `until`.
     pub async fn pause_to_detach(&self, logs: Vec<Log>, until: Instant) {
         gather(logs, |Log(log)| pause(log, until)).await;
     }
 
-    /// Waits until the paused ones of these logs have no task any more, such as a read from disk, or until `until`.
+    /// Waits until the paused logs among these have no more tasks, such as a read from disk. Gives
+    /// up at `until`.
     pub async fn wait_for_tasks(&self, logs: Vec<Log>, until: Instant) {
         let paused = |log: &Log| matches!(log.0.state.borrow().departure, Departure::Paused { .. });
         for log in logs.into_iter().filter(paused) {
@@ -148,7 +152,7 @@ impl Store {
         }
     }
 
-    /// Takes over a log of another shard. It does nothing until [`Log::stay`].
+    /// Takes over a log of another shard. The log does nothing until [`Log::stay`].
     pub fn attach(&self, log: DetachedLog, watcher: Rc<dyn Watcher>) -> Log {
         let DetachedLog { identity, state, stored_high_watermark, traffic } = log;
         let state = state.into_state();
@@ -165,14 +169,14 @@ impl Store {
 }
 
 impl Log {
-    /// Has the log go on as usual on this shard.
+    /// Resumes the log on this shard.
     pub fn stay(&self) {
         let departure = std::mem::take(&mut self.0.state.borrow_mut().departure);
         drop(departure);
         resume(&self.0);
     }
 
-    /// Whether it is paused, and only the store and this value refer to it.
+    /// Whether the log is paused, and only the store and this value refer to it.
     pub fn may_detach(&self) -> bool {
         let state = self.0.state.borrow();
         matches!(state.departure, Departure::Paused { .. })
@@ -217,7 +221,7 @@ fn is_healthy(log: &OpenLog) -> bool {
     log.state.borrow().writer.is_online() && !log.shard.closed.get()
 }
 
-/// Whether it is healthy, and has no task that takes long.
+/// Whether the log is healthy, and has no long-running task.
 fn may_leave(log: &OpenLog) -> bool {
     let lasting =
         [Activity::Pass, Activity::Repair, Activity::Move, Activity::Retention, Activity::Suspend];

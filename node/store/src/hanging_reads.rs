@@ -15,9 +15,11 @@ use crate::error::{ReadError, StorageError};
 use crate::log::Log;
 use crate::read::{Glance, READ_BYTES_MAX, ReadOut};
 
-/// A read hangs after this many seconds without progress. They are counted one by one, so a pause of the process is only one.
+/// A read hangs after this many seconds without progress. The seconds are counted one by one, so a
+/// pause of the process counts as only one second.
 const HANGS_AFTER_SECONDS: u32 = 5;
-/// With hanging reads of this many logs of a shard, fetches do not try the other logs of the directory.
+/// Once this many logs of a shard have hanging reads, fetches do not try the other logs of the
+/// directory.
 const HANGING_LOGS_MAX: usize = 4;
 
 impl Log {

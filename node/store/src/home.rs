@@ -1,7 +1,8 @@
-//! A partition's directory: creating it, making it durable, and telling which topic it belongs to.
+//! Creates a partition's directory, makes it durable, and finds which topic it belongs to.
 //!
-//! Separate from opening the log, because replaying the journal must know the topic of a directory, too.
-//! Invariant: a directory that may be this topic's, with a damaged id, is never taken for another topic's.
+//! This module is separate from opening the log, because the journal's replay must also know the
+//! topic of a directory. Invariant: a directory whose damaged id may be this topic's id is never
+//! treated as another topic's directory.
 
 use std::path::{Path, PathBuf};
 
@@ -14,8 +15,9 @@ use flowstone_types::{Offset, Uuid};
 use crate::dir::LogDir;
 use crate::error::{Action, StorageError};
 
-/// Makes the directory of a new partition, which `dir` counts already. It is not flushed before the first
-/// write ([`make_durable`]): a power cut may remove it, and then a replay or the next open makes it again.
+/// Creates the directory of a new partition, which `dir` already counts. The directory is not
+/// flushed before the first write ([`make_durable`]). If a power cut removes it, a replay or the
+/// next open creates it again.
 pub(crate) async fn create(
     dir: &LogDir,
     path: &Path,
@@ -51,15 +53,16 @@ pub(crate) async fn write_partition_metadata(path: &Path, id: Uuid) -> Result<()
     let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
     let write = async {
         let metadata = File::open(&file, options).await?;
-        // Not 0: when a file was truncated to nothing, ext4 writes it to the disk as soon as it is closed (`auto_da_alloc`).
+        // Do not truncate to 0. If a file was truncated to 0, ext4 writes it to the disk as soon as
+        // it is closed (`auto_da_alloc`).
         metadata.set_len(text.len() as u64).await?;
         metadata.write_at(vec![text], 0).await
     };
     write.await.map_err(StorageError::io(Action::Write, &file))
 }
 
-/// Makes a directory this topic's that does not say whose it is. On stable storage where it has segments: as
-/// [`make_durable`] does before the first one.
+/// Writes this topic's id into a directory that has none. If the directory has segments, the id is
+/// made durable, as [`make_durable`] does before the first segment.
 pub(crate) async fn adopt(path: &Path, id: Uuid) -> Result<(), StorageError> {
     if !has_segments(path).await? {
         return write_partition_metadata(path, id).await;
@@ -67,9 +70,9 @@ pub(crate) async fn adopt(path: &Path, id: Uuid) -> Result<(), StorageError> {
     write_file(path, names::PARTITION_METADATA, encode_partition_metadata(id)).await
 }
 
-/// Makes durable what a first batch needs: the topic id, the names of the partition's files, and the name of its
-/// directory. The topic id is written again: an earlier process may have failed to flush it, and a later flush
-/// that succeeds proves nothing then (fsyncgate).
+/// Flushes everything that a first batch needs: the topic id, the names of the partition's files,
+/// and the name of its directory. The topic id is written again: an earlier process may have failed
+/// to flush it, and a later flush that succeeds proves nothing then (fsyncgate).
 pub(crate) async fn make_durable(dir: &LogDir, path: &Path, id: Uuid) -> Result<(), StorageError> {
     write_file(path, names::PARTITION_METADATA, encode_partition_metadata(id)).await?;
     dir.sync().await
@@ -80,23 +83,24 @@ pub(crate) enum Owner {
     /// The topic that was asked for.
     This,
     /// The topic that was asked for, but a few bits of the id are damaged.
-    Bent(StorageError),
+    DamagedId(StorageError),
     /// Another topic.
     Other(Uuid),
     /// There is no topic id: Kafka before 2.8 made the directory, or nothing was ever written in it.
     Nobody,
-    /// The file can neither be read nor resembles that topic's.
+    /// The file cannot be parsed, and does not resemble that topic's file.
     Unreadable(StorageError),
 }
 
-/// How much of a segment is looked at, at once.
+/// The size of one read of a segment.
 const READ_BYTES: usize = 1 << 20;
 
-/// A `partition.metadata` that differs from the expected text in up to so many bits counts as the same, damaged. Ids are
-/// random: the files of two topics differ in about sixty bits, and in so few only once in 10^15 pairs.
-const BENT_BITS_MAX: u32 = 16;
+/// A `partition.metadata` that differs from the expected text in at most this many bits counts as a
+/// damaged copy of that text. Ids are random, so the files of two topics differ in about sixty
+/// bits. Only one pair in 10^15 differs in this few bits.
+const DAMAGED_BITS_MAX: u32 = 16;
 
-/// Whether the partition at `path` is of the topic `id`.
+/// Whether the partition at `path` belongs to the topic `id`.
 pub(crate) async fn owner(path: &Path, id: Uuid) -> Result<Owner, StorageError> {
     let file = path.join(names::PARTITION_METADATA);
     let bytes = match fs::read(&file).await {
@@ -114,10 +118,11 @@ pub(crate) async fn owner(path: &Path, id: Uuid) -> Result<Owner, StorageError> 
     };
     match found {
         Ok(found) if found == id => Ok(Owner::This),
-        // Made, not yet flushed, and cut off: nothing was ever written here.
+        // The file was created but not flushed, and is incomplete. No records were ever written
+        // here.
         Err(_) if !has_segments(path).await? => Ok(Owner::Nobody),
-        _ if bits_apart(&bytes, right.as_bytes()) <= BENT_BITS_MAX => {
-            Ok(Owner::Bent(damaged(format!("its topic id differs from {id} in a few bits"))))
+        _ if bits_apart(&bytes, right.as_bytes()) <= DAMAGED_BITS_MAX => {
+            Ok(Owner::DamagedId(damaged(format!("its topic id differs from {id} in a few bits"))))
         }
         Ok(found) => Ok(Owner::Other(found)),
         Err(error) => Ok(Owner::Unreadable(damaged(format!(
@@ -126,7 +131,7 @@ pub(crate) async fn owner(path: &Path, id: Uuid) -> Result<Owner, StorageError> 
     }
 }
 
-/// A partition with records of the topic `id` has no `partition.metadata`.
+/// The error for a partition that has records of the topic `id`, but no `partition.metadata`.
 pub(crate) fn missing(path: &Path, id: Uuid) -> StorageError {
     let text = encode_partition_metadata(id);
     let what = format!(
@@ -145,7 +150,7 @@ fn bits_apart(one: &[u8], other: &[u8]) -> u32 {
     one.iter().zip(other).map(|(a, b)| (a ^ b).count_ones()).sum()
 }
 
-/// Writes a file of a directory, so that after a crash it is the old one or the new one.
+/// Writes a file atomically. After a crash, it has either the old or the new content.
 pub async fn write_file(
     dir: &Path,
     name: &str,

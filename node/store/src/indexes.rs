@@ -27,7 +27,8 @@ pub(crate) struct Indexes {
     pub times: TimeIndex,
     /// Loaded when aborted transactions are first asked for.
     pub aborted: OnceCell<TransactionIndex>,
-    /// The index files show that the segment has lost its batches from this offset on (`shortened.rs`).
+    /// The first lost offset, if the index files show that the segment has lost its last batches
+    /// (`shortened.rs`).
     pub lost_from: Option<Offset>,
 }
 
@@ -39,7 +40,8 @@ impl Indexes {
 }
 
 impl OpenLog {
-    /// The indexes of a sealed segment: kept, loaded, or (where the files are damaged) built again.
+    /// The indexes of a sealed segment. They come from the cache or from their files, or are
+    /// rebuilt if the files are damaged.
     pub async fn indexes(
         self: &Rc<Self>,
         base: Offset,
@@ -61,8 +63,8 @@ impl OpenLog {
         }
     }
 
-    /// Builds the indexes of a sealed segment from its batches. That goes on if the caller gives up: a large segment may take longer
-    /// than any client waits.
+    /// Builds the indexes of a sealed segment from its batches. The rebuild continues if the caller
+    /// gives up, because a large segment may take longer than any client waits.
     pub fn rebuild_indexes(
         self: &Rc<Self>,
         base: Offset,
@@ -70,7 +72,8 @@ impl OpenLog {
     ) -> Boxed<'_, Result<Rc<Indexes>, ReadError>> {
         Box::pin(async move {
             let Some(reading) = self.tasks.try_begin(Activity::Read) else {
-                // The task that changes the files is the caller, or waits for it.
+                // A task wants to change the files. That task is the caller or waits for the
+                // caller, so the rebuild runs in the caller's task.
                 return self.rebuild_once(base, bytes).await;
             };
             let log = Rc::clone(self);
@@ -83,7 +86,7 @@ impl OpenLog {
         })
     }
 
-    /// Of those who ask at once, one rebuilds the indexes.
+    /// If several tasks ask at once, only one rebuilds the indexes.
     async fn rebuild_once(
         self: &Rc<Self>,
         base: Offset,
@@ -123,7 +126,8 @@ impl OpenLog {
             return Err(ReadError::Closed);
         }
         match store.await {
-            // Readers go on, and retention, which makes room: they are built again when memory lets them go.
+            // Readers continue, and so does retention, which frees space. The indexes are rebuilt
+            // again after they are evicted from memory.
             Err(error) if error.may_pass() => {}
             stored => stored?,
         }
@@ -180,7 +184,7 @@ impl OpenLog {
         if let End::OldFormat(version) = scan.ended().0 {
             return Err(self.old_format(base, version));
         }
-        // Its file may be longer than its batches, if it was not stored when it ended.
+        // The file may be longer than its batches, if the segment was not stored when it ended.
         let is_whole =
             segment.bytes == bytes || (scan.ended().0 == End::Clean && next == Some(end));
         if is_whole {
@@ -221,7 +225,7 @@ impl OpenLog {
         };
         let contradicted = match in_memory {
             Some(contradicted) => contradicted,
-            // Whoever needs the indexes learns why they cannot be loaded.
+            // A task that needs the indexes gets the error of loading them.
             None => self.indexes(base, bytes).await.ok().and_then(|it| named(&it.index, &it.times)),
         };
         let Some(offset) = contradicted.map(|offset| offset.max(base)) else { return Ok(()) };

@@ -119,12 +119,14 @@ impl Journal {
         self.books.borrow_mut().segments_removed();
     }
 
-    /// Has one more file overwritten with zeros, if one may hold removed records. Call it again and again.
+    /// Begins to overwrite one more file with zeros, if a file may hold removed records. Call this
+    /// repeatedly.
     pub fn erase_step(self: &Rc<Self>) {
         self.change(|books| books.erase_step(now()));
     }
 
-    /// Has all files give their space back. Groups go to their segments until the journal grows again.
+    /// Makes all files give their space back. Groups go to their segments until the journal grows
+    /// again.
     pub fn give_back(self: &Rc<Self>) {
         self.change(|books| books.give_back(now()));
     }

@@ -1,7 +1,9 @@
-//! Journaled records of logs that are offline until the next start: copied to a journal file of their own, for that start.
+//! Copies the journaled records of offline logs to a separate journal file, which the next start
+//! replays.
 //!
-//! Separate from redoing the journal, which reads only. The old journal must go, since the other logs are written to
-//! again. Invariant: a copy that a crash cut short reads as torn, never as damaged; the old journal is still there then.
+//! This module is separate from the replay, which only reads the journal. The old journal must be
+//! removed, because the other logs get new writes. Invariant: a copy that a crash has interrupted
+//! reads as torn, never as damaged. The old journal still exists in that case.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,7 +20,7 @@ use crate::error::{Action, StorageError};
 use crate::home::flush_names;
 use crate::journal::pieces::{Partition, Piece, Pieces, end_of, index};
 
-/// Copies what a journal's file has of these partitions, whose logs are offline.
+/// Copies the pieces of these partitions from a journal's file. Their logs are offline.
 pub(crate) async fn keep_of(
     journal: &Path,
     partitions: &BTreeSet<Partition>,
@@ -34,7 +36,7 @@ pub(crate) async fn keep_of(
     }
 }
 
-/// Copies these pieces; they are on stable storage when it returns.
+/// Copies these pieces. They are on stable storage when this returns.
 pub(crate) async fn keep(dir: &Path, partitions: &Pieces) -> Result<(), StorageError> {
     crate::dir::mark_journal(dir).await.map_err(StorageError::io(Action::Make, dir))?;
     let path = dir.join(names::journal(random_u64()));
@@ -49,7 +51,7 @@ pub(crate) async fn keep(dir: &Path, partitions: &Pieces) -> Result<(), StorageE
         written.map_err(StorageError::io(Action::Write, &path))
     };
     put(empty_frame(stamp)).await?;
-    // As if one append had brought all of them: what is not there is torn.
+    // The frames are stamped as one append, so a missing frame reads as torn.
     stamp.settled = 1;
     for (partition, pieces) in partitions {
         for piece in pieces {
@@ -58,7 +60,8 @@ pub(crate) async fn keep(dir: &Path, partitions: &Pieces) -> Result<(), StorageE
         }
     }
     file.sync().await.map_err(StorageError::io(Action::Flush, &path))?;
-    // It says that the frames before it were on stable storage: from now on, what is not there is damaged.
+    // This frame records that the earlier frames were on stable storage. From now on, a missing
+    // frame reads as damaged.
     stamp.number += 1;
     stamp.settled = stamp.number;
     put(empty_frame(stamp)).await?;
@@ -90,7 +93,7 @@ async fn frame(
     let right = checksum(&batches);
     let content = Content {
         bytes: heads..len,
-        // What was damaged stays so.
+        // A damaged piece keeps a wrong checksum.
         checksum: if piece.lost.is_some() { !right } else { right },
         end: piece.lost.or_else(|| end_of(&batches)).unwrap_or(segment),
     };

@@ -1,7 +1,8 @@
 //! Performs what storage/log decides: files, group commit, cache, recovery of a shard's logs.
 //!
-//! Separate because it is the only code that touches the files of logs. It does so through the runtime only, so
-//! that the same code runs in simulation. Each shard has one [`Store`]; shards share a [`LogDir`].
+//! This crate is separate because it is the only code that touches the files of logs. It uses only
+//! the runtime for that, so the same code runs in simulation. Each shard has one [`Store`], and the
+//! shards share each [`LogDir`].
 //!
 //! The path of a batch: [`Log::append`] assigns its offsets, and queues it in the log's
 //! [`flowstone_log::writer::Writer`]. That writer decides all that follows. `commit.rs` takes the

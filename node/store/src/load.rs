@@ -1,11 +1,12 @@
-//! Opening a partition's directory: made new, loaded after a clean shutdown, or recovered.
+//! Opens a partition's directory: as a new log, after a clean shutdown, or with a recovery.
 //!
 //! Recovery reads only segments that were not sealed and stored. It truncates the log at the first batch that is torn or
 //! corrupt, deletes the segments after it, rebuilds indexes, epochs and producer state, and logs what it dropped. The
 //! rest is flushed before the log is opened. A second recovery changes nothing.
 //!
-//! Flushed batches are never truncated. The recovery point and the clean-shutdown marker tell how far a log was flushed:
-//! one that ends before that is damaged, not torn. It stays offline, and its files stay as they are.
+//! Flushed batches are never truncated. The recovery point and the clean-shutdown marker record how
+//! far a log was flushed. A log that ends earlier is damaged, not torn. That log stays offline, and
+//! its files are not changed.
 
 mod segment;
 
@@ -43,9 +44,9 @@ pub(crate) struct Found<'a> {
     pub path: &'a Path,
     pub direct: bool,
     pub clean: bool,
-    /// A write or flush failed in its log directory.
+    /// Whether a write or flush has failed in the log's log directory.
     pub distrusted: bool,
-    /// Everything below was on stable storage; `None` where no checkpoint says.
+    /// Everything below this offset was on stable storage. `None` if the checkpoint has no entry.
     pub recovery_point: Option<Offset>,
     pub start: Offset,
     /// Whether a checkpoint has `start`, and other replicas may have the records from there on.
@@ -62,25 +63,25 @@ struct Dropped {
     why: Option<(End, Offset)>,
 }
 
-/// A partition's log, as it was found or mended.
+/// A partition's log, after loading or recovery.
 pub(crate) struct Loaded {
     pub opened: Opened,
     pub cursor: Cursor,
     /// Segments that wait for space to be stored.
     pub unstored: Vec<Sealed>,
-    /// Its last segment is stored as a clean shutdown stores it.
+    /// Whether the last segment is stored as by a clean shutdown.
     pub is_stored: bool,
     /// The operator accepted a loss. The new end must be in the checkpoint before [`names::CUT_ALLOWED`] is removed.
     pub gave_up: bool,
-    /// How far it is compacted.
+    /// How far the log is compacted.
     pub cleaned: Checkpoint,
     pub tombstones: cleaning::Tombstones,
 }
 
 /// Loads a partition's directory.
 ///
-/// After a failed writeback, ext4 refuses direct reads of those pages until they are written again, or until it is mounted
-/// again. The page cache may still have their batches.
+/// After a failed writeback, ext4 refuses direct reads of those pages until they are written again,
+/// or until the file system is mounted again. The page cache may still have their batches.
 pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
     match load_files(found).await {
         Err(error @ StorageError::Io { action: Action::Read, .. }) if found.direct => {
@@ -91,8 +92,9 @@ pub(crate) async fn load(found: &Found<'_>) -> Result<Loaded, StorageError> {
     }
 }
 
-/// With [`names::CUT_ALLOWED`], the operator accepts the loss that was reported. If a start reports damage, the cut is in that
-/// segment, although an older one may be damaged too. Otherwise a read has reported it, and the cut is at the oldest damage.
+/// With [`names::CUT_ALLOWED`], the operator accepts the loss that was reported. If recovery
+/// reports damage, the log is truncated in that segment, although an older segment may be damaged
+/// too. Otherwise a read has reported the damage, and the log is truncated at the oldest damage.
 async fn load_files(found: &Found<'_>) -> Result<Loaded, StorageError> {
     let mut files = list_files(found.path).await?;
     // Tiered storage may have the oldest records, and the operator may have restored the directory.
@@ -141,7 +143,7 @@ async fn recover(
     // Recovery reads nothing below the local start.
     let start = remote.as_ref().map_or(log_start, |part| part.end.max(log_start));
     let found = &Found { start, ..*found };
-    // Apache Kafka has no file for it: its checkpoints reach back to the log start.
+    // Apache Kafka has no file for the remote part. Its checkpoints reach back to the log start.
     let by_config = || RemotePart::new(log_start, start, Epochs::default());
     let remote =
         remote.filter(|_| log_start < start).or_else(|| found.config.is_tiered.then(by_config));
@@ -159,7 +161,8 @@ async fn recover(
     remove(path, &plan.remove).await?;
     if is_distrusted {
         warn!(log = %path.display(), "a write or flush failed here in an earlier run, or a recovery was interrupted: records that may not be on the disk are written again");
-        // The log's identity, too: its flush may have failed beside the others, and is not tried again.
+        // Write the topic id again too. Its flush may have failed with the other flushes, and is
+        // never retried.
         let file = path.join(names::PARTITION_METADATA);
         let text = fs::read(&file).await.map_err(StorageError::io(Action::Read, &file))?;
         fs::write_atomic(&file, text).await.map_err(StorageError::io(Action::Write, &file))?;
@@ -192,7 +195,7 @@ async fn recover(
             }
         }
     } else if plan.segments.iter().any(|segment| segment.file_bytes > 0 && !segment.scan) {
-        // It is written before a segment counts as stored.
+        // The checkpoint is written before a segment counts as stored.
         warn!(log = %path.display(), "leader epoch checkpoint is missing: all segments are read to rebuild it");
         plan.scan_all(found.start);
         loader.epochs.mark_dirty(); // Batches may have no epoch. The next start must not read them again.
@@ -233,7 +236,8 @@ struct Loader<'a> {
     is_distrusted: bool,
     may_cut: bool,
     known: Option<Offset>,
-    /// Segments that end above this offset may lack their end. `None` if each was flushed before the next one began.
+    /// Segments that end above this offset may lack their end. `None` if each segment was flushed
+    /// before the next one began.
     flushed_up_to: Option<Offset>,
     epochs: Epochs,
     producers: ProducerState,
@@ -255,7 +259,7 @@ impl Loader<'_> {
         Ok(Epochs::decode(&String::from_utf8_lossy(&bytes)))
     }
 
-    /// Has segments read again whose transaction index is damaged.
+    /// Marks the segments with a damaged transaction index for a scan.
     async fn check_aborted(&mut self, plan: &mut recovery::Plan) -> Result<(), StorageError> {
         for at in 0..plan.segments.len() {
             let next = plan.segments.get(at + 1).map(|next| next.base);
@@ -280,7 +284,7 @@ impl Loader<'_> {
         self.undecided.extend(index.entries().iter().filter(|it| it.last >= committed));
     }
 
-    /// Goes through the segments; returns the last one and the log's end.
+    /// Goes through the segments. Returns the last segment and the log's end.
     async fn segments(
         &mut self,
         plan: &mut recovery::Plan,
@@ -306,14 +310,16 @@ impl Loader<'_> {
                 self.sealed.push(unread(&planned));
                 continue;
             }
-            // From the first segment to be scanned on, all are: producer state needs their batches.
+            // All segments after the first scanned one are scanned too, because the producer state
+            // needs their batches.
             let next_base = plan.segments.get(at + 1).map(|next| next.base);
             let scanned = if scan_from.is_none() {
                 Some(self.reopen(&mut plan.segments[at]).await?)
             } else {
                 self.scan(&mut plan.segments[at], next_base).await?
             };
-            // A gap before the next segment may have held markers. The snapshot behind the gap knows them.
+            // A gap before the next segment may have held markers. The snapshot after the gap knows
+            // them.
             let ends_early =
                 |base| scanned.as_ref().is_none_or(|it| it.2 == End::Clean && it.1 < base);
             if let Some(base) = next_base.filter(|base| ends_early(*base))
@@ -343,7 +349,8 @@ impl Loader<'_> {
         Ok((active, end))
     }
 
-    /// Stores a segment that a crash kept from being stored. On a full disk it waits for space, with those behind it.
+    /// Stores a segment that was not stored before the crash. On a full disk, this segment and all
+    /// later ones wait for space.
     async fn seal(
         &mut self,
         segment: Active,
@@ -358,7 +365,7 @@ impl Loader<'_> {
         let snapshot = self.producers.snapshot();
         let epochs = self.epochs.take_dirty();
         let sealed = Sealed { segment, index, times, aborted, next: next_base, snapshot, epochs };
-        // An empty segment is dated by the records behind it (`retention.rs`).
+        // An empty segment gets its timestamp from the records after it (`retention.rs`).
         let largest = segment.largest.filter(|_| segment.bytes > 0);
         self.sealed.push(Segment { largest, ..segment });
         if self.unstored.is_empty() {
@@ -371,7 +378,7 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Removes the segments behind a damaged one.
+    /// Removes the segments after a damaged one.
     async fn drop_after(&mut self, later: &[recovery::PlannedSegment]) -> Result<(), StorageError> {
         let mut gone = Vec::new();
         for planned in later {
@@ -382,8 +389,8 @@ impl Loader<'_> {
         remove(self.found.path, &gone).await
     }
 
-    /// Producer state as it was before the batches from `at` on: the newest snapshot that can be
-    /// read, and the batches between.
+    /// Loads the producer state at the offset `at`, from the newest readable snapshot and the
+    /// batches after it.
     async fn producers_at(
         &mut self,
         plan: &recovery::Plan,
@@ -432,7 +439,8 @@ impl Loader<'_> {
             self.found.config.durability == Durability::Flushed && self.flushed_up_to.is_none();
         let (active, end) = match active {
             Some(active) if end >= start => (active, end),
-            // What is deleted or expired was on stable storage before, in this mode.
+            // In this mode, records are on stable storage before they are deleted or expire. So the
+            // log cannot end below its start.
             Some(_) if !self.may_cut && was_flushed => {
                 let what = format!(
                     "it says that {} starts at offset {start}, but that log ends at {end}. {}",
@@ -505,7 +513,7 @@ const fn unread(planned: &recovery::PlannedSegment) -> Segment {
     }
 }
 
-/// Removes files of a directory, those that are there.
+/// Removes these files from a directory. Missing files are ignored.
 pub(crate) async fn remove(path: &Path, names: &[String]) -> Result<(), StorageError> {
     for name in names {
         let file = path.join(name);

@@ -36,7 +36,7 @@ pub trait Watcher {
     fn moved(&self) {}
     /// Retention or [`Log::advance_log_start`] has raised the log start offset.
     fn start_raised(&self) {}
-    /// A sealed segment has got its index files.
+    /// The index files of a sealed segment were stored.
     fn segment_stored(&self) {}
     /// A segment is damaged, and [`Log::repair`] should be called. This call is repeated with each
     /// tick while the repair is due.
@@ -191,8 +191,8 @@ impl Log {
         self.0.room(&self.0.state.borrow()).has_room()
     }
 
-    /// If the bytes that wait for the log's disk are at their limit: since when that disk has
-    /// stalled. Otherwise `None`.
+    /// When the log's disk stalled, if the bytes that wait for that disk are at their limit.
+    /// Otherwise `None`.
     pub fn no_room_since(&self) -> Option<Instant> {
         self.0.room(&self.0.state.borrow()).stalled_since(self.0.log_dir().progress())
     }
@@ -218,12 +218,12 @@ impl Log {
         self.0.state.borrow().core.bytes()
     }
 
-    /// How many segments it has, the active one included.
+    /// The number of segments, including the active one.
     pub fn segment_count(&self) -> usize {
         self.0.state.borrow().core.sealed().len() + 1
     }
 
-    /// Whether it takes writes.
+    /// Whether the log takes writes.
     pub fn state(&self) -> LogState {
         match self.0.state.borrow().writer.status() {
             LogState::Online if self.is_behind_backlog() => LogState::Full,
@@ -262,7 +262,7 @@ impl Log {
         self.0.queue(); // A stronger durability mode may require a flush.
     }
 
-    /// The configs in force.
+    /// The current configs.
     pub fn config(&self) -> Arc<LogConfig> {
         self.0.state.borrow().core.config().clone()
     }
@@ -278,7 +278,7 @@ impl Log {
         self.0.state.borrow_mut().core.producers.follow_deleted_topic();
     }
 
-    /// The id of the log directory it is in.
+    /// The id of the log's log directory.
     pub fn directory_id(&self) -> Uuid {
         self.0.log_dir().directory_id()
     }
@@ -288,12 +288,12 @@ impl Log {
         self.0.path()
     }
 
-    /// Its topic's name.
+    /// The name of the log's topic.
     pub fn topic(&self) -> &Arc<str> {
         &self.0.topic
     }
 
-    /// Its partition.
+    /// The log's partition.
     pub fn id(&self) -> PartitionId {
         self.0.partition
     }

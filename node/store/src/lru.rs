@@ -1,9 +1,9 @@
-//! Things kept while they are used: open files, indexes, and the cursors of readers.
+//! An LRU cache, for open files, indexes, and the cursors of readers.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 
-/// A map that forgets what was used longest ago once its weights pass a limit.
+/// A map that evicts the least recently used entries once their weights exceed a limit.
 pub struct Lru<K, V> {
     entries: HashMap<K, LruEntry<V>>,
     order: BTreeMap<u64, K>,
@@ -29,7 +29,7 @@ impl<K: Hash + Eq + Copy, V> Lru<K, V> {
         self.weight
     }
 
-    /// The value at `key`, now the one used last.
+    /// The value at `key`, which becomes the most recently used entry.
     pub fn get(&mut self, key: K) -> Option<&mut V> {
         let entry = self.entries.get_mut(&key)?;
         self.order.remove(&entry.used);
@@ -39,7 +39,7 @@ impl<K: Hash + Eq + Copy, V> Lru<K, V> {
         Some(&mut entry.value)
     }
 
-    /// Puts `value` at `key`, in place of what was there, as the one used last.
+    /// Inserts or replaces the value at `key`, as the most recently used entry.
     pub fn put(&mut self, key: K, value: V, weight: usize) {
         self.remove(key);
         self.clock += 1;
@@ -56,8 +56,8 @@ impl<K: Hash + Eq + Copy, V> Lru<K, V> {
         Some(entry.value)
     }
 
-    /// Takes out what was used longest ago while the weights are above the limit; the last entry
-    /// stays, however heavy: someone is about to use it.
+    /// Removes the least recently used entry if the weights exceed the limit. The last entry always
+    /// stays, because it is about to be used.
     pub fn excess(&mut self) -> Option<(K, V)> {
         if self.weight <= self.limit || self.entries.len() <= 1 {
             return None;
@@ -66,7 +66,8 @@ impl<K: Hash + Eq + Copy, V> Lru<K, V> {
         self.remove(key).map(|value| (key, value))
     }
 
-    /// Forgets the value that was used longest ago if `goes` says so. Returns whether it did.
+    /// Removes the least recently used entry if `goes` returns true for it. Returns whether an
+    /// entry was removed.
     pub fn remove_oldest_if(&mut self, goes: impl FnOnce(&V) -> bool) -> bool {
         let oldest = self.order.first_key_value().map(|(_, key)| *key);
         oldest
@@ -75,7 +76,7 @@ impl<K: Hash + Eq + Copy, V> Lru<K, V> {
             .is_some()
     }
 
-    /// Forgets every key that `gone` names.
+    /// Removes every key for which `gone` returns true.
     pub fn forget(&mut self, gone: impl Fn(&K) -> bool) {
         let keys: Vec<K> = self.entries.keys().filter(|key| gone(key)).copied().collect();
         for key in keys {

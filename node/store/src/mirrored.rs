@@ -11,8 +11,8 @@ use flowstone_types::{LeaderEpoch, Offset, Timestamp};
 use crate::log::Log;
 
 impl Log {
-    /// Appends a checked batch of the source, unless it is a duplicate. Returns whether it was appended. Its write was
-    /// read from offset `from` on. The caller has asked [`Log::takes`].
+    /// Appends a checked batch of the source, unless it is a duplicate. Returns whether it was
+    /// appended. Its write was read from offset `from` on. The caller has checked [`Log::takes`].
     pub fn append_mirrored(
         &self,
         (header, bytes): (BatchHeader, Bytes),
@@ -24,8 +24,9 @@ impl Log {
         if !state.core.lacks(&header, from)? {
             return Ok(false);
         }
-        // An empty segment would move to a batch that its indexes cannot reach. No segment would have the offsets between, and
-        // tiered storage would take them for lost. A batch without records keeps the segment in its place on all replicas.
+        // An empty segment would move to a batch that its indexes cannot reach. No segment would
+        // have the offsets between, and tiered storage would treat them as lost. A batch without
+        // records keeps the segment in its place on all replicas.
         let end = state.core.end();
         let is_far =
             state.core.config().is_tiered && !Active::new(end, now).fits(header.last_offset());
@@ -42,7 +43,7 @@ impl Log {
         Ok(true)
     }
 
-    /// Appends the batches that promote this log. The caller has asked [`Log::takes`].
+    /// Appends the batches that promote this log. The caller has checked [`Log::takes`].
     pub fn append_promotion(&self, epoch: LeaderEpoch, now: Timestamp) {
         let batches = self.0.state.borrow().core.promotion(epoch, now);
         for batch in batches {

@@ -1,4 +1,4 @@
-//! Opening a log: which directory it is in, whose that is, and what it holds.
+//! Opens a log: finds its directory, checks which topic that directory belongs to, and loads it.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -27,10 +27,10 @@ use crate::log::{Log, OpenLog, OpenLogState, Watcher};
 use crate::read::DamageLines;
 use crate::store::{Shard, Store};
 
-/// How often it is looked whether the log of a deleted topic is gone.
-const LOOK: Duration = Duration::from_millis(5);
+/// How often an open checks whether the log of a deleted topic is gone.
+const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Which partition a log has, and where.
+/// A log's partition and its directory.
 pub(crate) struct Identity {
     pub dir: usize,
     pub path: PathBuf,
@@ -39,15 +39,16 @@ pub(crate) struct Identity {
 }
 
 impl Store {
-    /// Opens a log: makes its directory, or loads or recovers what is there. A directory of another
-    /// topic of this name is put aside; while that topic's log is still being deleted, this waits. Any number of opens may
-    /// run at once; a few do.
+    /// Opens a log. Creates its directory, or loads or recovers the existing one. A directory of
+    /// another topic with the same name is renamed as stray. If that topic's log is still being
+    /// deleted, this waits. Any number of opens may be requested at once, but only a few run at a
+    /// time.
     pub async fn open(&self, spec: LogSpec, watcher: Rc<dyn Watcher>) -> Result<Log, StorageError> {
         self.open_for(spec, watcher, false).await
     }
 
-    /// The same for a log whose commits must not wait for those of others, as the metadata log's, on which elections
-    /// depend: it has a committer of its own, without a journal.
+    /// As `open`, but the log gets its own committer without a journal, so its commits never wait
+    /// for other logs. The metadata log needs that, because elections depend on its commits.
     pub async fn open_apart(
         &self,
         spec: LogSpec,
@@ -72,13 +73,14 @@ impl Store {
         let shard = &self.0;
         let topic = Arc::clone(&spec.topic);
         let id = spec.id;
-        // Before it waits for its turn: the topic may be deleted meanwhile, and the next one of this name waits for this log.
+        // Claim the directory before waiting for a turn. The topic may be deleted meanwhile, and
+        // the next topic of this name then waits for this log.
         let at = loop {
-            while shard.config.dirs.iter().any(|dir| dir.has_before(&topic, id)) {
+            while shard.config.dirs.iter().any(|dir| dir.has_other_topic_open(&topic, id)) {
                 if shard.closed.get() {
                     return Err(StorageError::Closed);
                 }
-                sleep(LOOK).await;
+                sleep(DELETION_POLL_INTERVAL).await;
             }
             shard.finish_switch(&spec).await?;
             let at = shard.dir_of(&spec).await?;
@@ -171,12 +173,13 @@ impl Store {
         if shard.closed.get() {
             return Err(StorageError::Closed);
         }
-        // Only now: what recovery has found is in memory, until a clean stop of the open log stores it.
+        // The log counts as recovered only now. The results of the recovery are in memory until a
+        // clean shutdown of the open log stores them.
         dir.recovered(&topic, id.index);
         // Only committed records are deleted or compacted.
         let committed = opened.local_start.max(cleaned.first_dirty);
         let stored_high_watermark = stored.high_watermark.max(committed).min(opened.end);
-        // The same on all replicas, so that their segments end at the same offsets.
+        // The seed is the same on all replicas, so that their segments end at the same offsets.
         let jitter_seed = id.topic.0 as u64 ^ (u64::from(id.index.unsigned_abs()) << 40);
         let mut core = Core::new(config, jitter_seed, opened);
         core.lead(leader_epoch);
@@ -185,7 +188,7 @@ impl Store {
         state.cleaning = cleaning;
         let identity = Identity { dir: at, path, topic, id };
         let log = self.new_log(identity, state, stored_high_watermark, watcher, is_apart);
-        // The high watermark as it was stored: whoever knows more tells it from now on.
+        // Note the stored high watermark. From now on, the log's owner sets newer values.
         let (start, end) = (log.log_start(), log.durable_end());
         log.0.note_offsets(end, start, stored_high_watermark);
         log.0.store_sealed();
@@ -260,9 +263,11 @@ impl Shard {
         self.config.dirs[at].path().join(names::partition_dir(topic, id.index))
     }
 
-    /// Puts aside a directory that has the partition's name, but not its log. Returns whether the log's own directory is there.
+    /// Renames a directory as stray if it has the partition's name but another log. Returns whether
+    /// the log's own directory exists.
     ///
-    /// Records without a readable topic id may be those of a deleted topic. They count as the log's own only if they `may_be_needed`.
+    /// Records without a readable topic id may belong to a deleted topic. They count as the log's
+    /// own only if `may_be_needed` is set.
     async fn take_home(
         &self,
         at: usize,
@@ -271,13 +276,14 @@ impl Shard {
         may_be_needed: bool,
     ) -> Result<bool, StorageError> {
         let path = self.home(at, topic, id);
-        // Even where none is known: a deletion may have failed, and left its directory.
+        // Check the disk even if no directory is known, because a failed deletion may have left
+        // one.
         if !fs::exists(&path).await.map_err(StorageError::io(Action::Find, &path))? {
             return Ok(false);
         }
         match home::owner(&path, id.topic).await? {
             Owner::This => {}
-            Owner::Bent(error) => return Err(error),
+            Owner::DamagedId(error) => return Err(error),
             Owner::Nobody | Owner::Unreadable(_)
                 if !may_be_needed && home::is_written(&path).await? =>
             {
@@ -296,12 +302,14 @@ impl Shard {
         Ok(true)
     }
 
-    /// Which directory a partition is in or, if it is in none, should be in.
+    /// The log directory that has a partition. For a new partition, the directory that should get
+    /// it.
     async fn dir_of(&self, spec: &LogSpec) -> Result<usize, StorageError> {
         let dirs = &self.config.dirs;
         let topic = &*spec.topic;
         let id = spec.id;
-        // As in Kafka: while the directory is offline that the metadata names, another one may have an older log only.
+        // As in Kafka: while the directory that the metadata names is offline, any other directory
+        // can only have an older log.
         if let Some(at) = self.named_offline(spec.whereabouts)? {
             return Ok(at);
         }
@@ -314,15 +322,16 @@ impl Shard {
         if holding.len() == 1 {
             return Ok(*first);
         }
-        // One of them may be of an older topic, whose deletion a crash undid.
+        // One of the directories may belong to an older topic, whose deletion a crash has undone.
         let mut own = Vec::with_capacity(holding.len());
         for at in &holding {
             match home::owner(&self.home(*at, topic, id), id.topic).await {
-                Ok(Owner::This | Owner::Bent(_)) | Err(_) => own.push(*at),
+                Ok(Owner::This | Owner::DamagedId(_)) | Err(_) => own.push(*at),
                 Ok(Owner::Other(_) | Owner::Nobody | Owner::Unreadable(_)) => {}
             }
         }
-        // Or a log was begun anew while the directory with the one before was away. Only the newer one has all records.
+        // Or a new log was created while the directory with the previous log was missing. Only the
+        // newer log has all records.
         let told = spec.whereabouts.directory();
         let named = own.iter().find(|at| Some(dirs[**at].directory_id()) == told);
         let chosen = match (named, &own[..], spec.whereabouts) {
@@ -351,7 +360,8 @@ impl Shard {
         Ok(chosen)
     }
 
-    /// The directory that the metadata names, if it is offline. An error if it may be one that does not tell its id.
+    /// The directory that the metadata names, if it is offline. Fails if that directory may be an
+    /// offline directory whose id is unknown.
     fn named_offline(&self, told: Whereabouts) -> Result<Option<usize>, StorageError> {
         let Some(directory) = told.directory() else { return Ok(None) };
         let dirs = &self.config.dirs;
@@ -380,7 +390,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Renames a partition's directory that must not be used, on stable storage. Returns its new name.
+    /// Durably renames a partition's directory that must not be used. Returns its new name.
     async fn put_aside(
         &self,
         at: usize,
@@ -411,14 +421,16 @@ impl Shard {
         Ok(at)
     }
 
-    /// The directory for a log that is in none: the one that the metadata names, else the one with the fewest partitions.
+    /// The directory for a new log. This is the directory that the metadata names, or else the one
+    /// with the fewest partitions.
     fn dir_for_new(&self, told: Whereabouts) -> Result<usize, StorageError> {
         let dirs = &self.config.dirs[..self.config.dirs_for_new];
         let directory = told.directory();
         let at = dirs.iter().position(|dir| Some(dir.directory_id()) == directory);
         let are_online = dirs.iter().all(|dir| dir.failure().is_none());
         if let Some(at) = at {
-            // It may have moved to the one that is offline, just before the controller would have been told.
+            // The log may have moved to the offline directory just before the controller would have
+            // been told.
             let may_begin = are_online || matches!(told, Whereabouts::Copied(_));
             return if may_begin { Ok(at) } else { Err(StorageError::Missing { directory: None }) };
         }
@@ -430,7 +442,7 @@ impl Shard {
         if !may_begin {
             return Err(StorageError::Missing { directory });
         }
-        // Not where nothing can be written, unless it is so everywhere.
+        // Avoid directories that cannot be written, unless all directories are like that.
         let burden = |dir: &LogDir| {
             let is_offline = dir.failure().is_some();
             (is_offline, dir.is_cordoned(), dir.is_full(), dir.is_slow(), dir.partition_count())

@@ -15,7 +15,7 @@ use crate::home::write_file;
 use crate::load::remove;
 use crate::log::OpenLog;
 
-/// How long until a flush that found no file descriptor is tried again.
+/// The pause before a flush that found no file descriptor is retried.
 const FLUSH_RETRY: Duration = Duration::from_millis(500);
 
 impl OpenLog {
@@ -43,7 +43,7 @@ impl OpenLog {
         self.state.borrow().writer.has_background_work(self.is_suspended())
     }
 
-    /// A flush for which acknowledgements wait comes first.
+    /// A flush that acknowledgements are waiting for is done first.
     async fn do_background_work(self: &Rc<Self>) -> Result<(), StorageError> {
         let committer = self.committer().clone();
         let _permit = committer.flushing.acquire().await;

@@ -1,9 +1,11 @@
 //! Limits the memory of the idempotent producers in all logs of a node.
 //!
-//! Apache Kafka has no such limit, so a client that takes a new id for each batch fills its heap. Here the producers that have been
-//! silent the longest are forgotten. A retry of a forgotten producer is stored again, so each recent one is counted.
+//! Apache Kafka has no such limit, so a client that takes a new id for each batch fills its heap.
+//! Here the producers that have been idle the longest are forgotten. A retry of a forgotten
+//! producer is stored again, so each forgotten producer that wrote recently is counted.
 //!
-//! Invariant: a shard forgets none while the node is within the limit, or while the shard is within its even part of the limit.
+//! Invariant: a shard forgets no producer while the node is within the limit, or while the shard is
+//! within its equal share of the limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,9 +22,10 @@ use crate::store::Store;
 
 /// Producers take at most one in this many bytes of the node's memory. The cache gives way to them.
 const MEMORY_SHARE: u64 = 4;
-/// One in this many more is forgotten, so that the search for the oldest is paid once for many.
+/// One in this many producers is forgotten in addition to the excess, so that the search for the
+/// oldest ones runs rarely.
 const SLACK_SHARE: usize = 16;
-/// A producer may still retry for so long. Kafka's clients give up after two to five minutes.
+/// A producer may still retry for this long. Kafka's clients give up after two to five minutes.
 const RETRIES_MS: i64 = 300_000;
 /// How often the logs without writes are counted. They may have been opened or closed, and their producers expire.
 const COUNT_ALL_EVERY: Duration = Duration::from_mins(1);
@@ -37,7 +40,7 @@ pub struct ProducerLimit {
 }
 
 impl ProducerLimit {
-    /// For a node with this memory, and so many shards with partitions.
+    /// The limit for a node with this much memory, and this many shards with partitions.
     pub fn new(memory_bytes: u64, shards: usize) -> Self {
         let producers_max = (memory_bytes / MEMORY_SHARE) as usize / PRODUCER_BYTES;
         Self { producers_max, shards, producers: Arc::default() }
@@ -62,7 +65,7 @@ pub(crate) struct ProducerCounts {
     pub total: usize,
     /// When all logs are counted next.
     count_all_at: Instant,
-    /// How many were forgotten while they could still retry.
+    /// How many producers were forgotten while they could still retry.
     pub forgotten_early: u64,
 }
 
@@ -78,7 +81,8 @@ impl ProducerCounts {
 }
 
 impl Store {
-    /// Counts the producers of the logs that have `changed`, and forgets some if they are too many.
+    /// Counts the producers of the logs that have `changed`, and forgets some producers if there
+    /// are too many.
     pub(crate) fn limit_producers(&self, changed: &[Log]) {
         let shard = self.shard();
         let limit = &shard.config.producer_limit;
@@ -93,7 +97,7 @@ impl Store {
         }
     }
 
-    /// Forgets the producers up to the place `last`, in the order of their last writes.
+    /// Forgets the producers up to the rank `last`, in the order of their last writes.
     fn forget_producers(&self, last: usize) {
         let logs = self.shard().logs.borrow();
         let mut writes: Vec<LastWrite> = Vec::new();

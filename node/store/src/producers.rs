@@ -1,4 +1,4 @@
-//! Producer state at an offset, read from a log's files: a snapshot, and the batches behind it.
+//! Reads the producer state at an offset from a log's files: a snapshot, and the batches after it.
 //!
 //! Separate because recovery and truncation both need it.
 
@@ -18,21 +18,23 @@ pub(crate) struct Files<'a> {
     pub direct: bool,
     /// Offsets at which there is a snapshot, ascending.
     pub snapshots: Vec<Offset>,
-    /// Segments by their bases, and how much of each file to read.
+    /// The base offset of each segment, and how many bytes of its file to read.
     pub segments: Vec<(Offset, u64)>,
-    /// Nothing below is read.
+    /// Nothing below this offset is read.
     pub start: Offset,
 }
 
 impl Files<'_> {
-    /// Producer state as it was before the batches from `at` on. `read` is told the bytes of each batch.
+    /// The producer state before the batches from `at` on. `read` is called with the size of each
+    /// batch.
     pub async fn state_at(
         mut self,
         at: Offset,
         mut read: impl FnMut(usize),
     ) -> Result<ProducerState, StorageError> {
         let (mut producers, mut from) = self.newest_snapshot(at).await?;
-        // A snapshot says nothing of who wrote behind it, where that is not read: whom it knows would be refused.
+        // A snapshot is unusable if some batches after it are not read. Its producers may have
+        // written those batches, and would then be refused.
         let nexts = self.segments.iter().skip(1).map(|(next, _)| *next).chain([at]);
         let first = self.segments.iter().zip(nexts).find(|(_, next)| *next > self.start);
         if from < first.map_or(at, |((base, _), _)| at.min(*base)) {
@@ -61,7 +63,7 @@ impl Files<'_> {
         Ok(producers)
     }
 
-    /// The newest snapshot that is not behind `at` and can be read, and its offset.
+    /// The newest readable snapshot at or below `at`, and its offset.
     async fn newest_snapshot(
         &mut self,
         at: Offset,

@@ -1,7 +1,8 @@
-//! The one record of what the disk of a log directory is doing. All shards write to it and read it.
+//! The one record of the progress of a log directory's disk. All shards write to it and read it.
 //!
-//! Whoever waits for the disk asks here since when it has stalled, and has its own limit for that: a follower, a produce request,
-//! a fetch, a health check, `flowstone doctor`. The broker judges from [`LogDir::take_commits`] whether the disk is slow, and stores the result here.
+//! Followers, produce requests, fetches, health checks and `flowstone doctor` all wait for the
+//! disk. Each asks here since when the disk has stalled, and applies its own limit. The broker
+//! judges from [`LogDir::take_commits`] whether the disk is slow, and stores the result here.
 
 use std::cell::{Cell, RefCell};
 use std::io::ErrorKind;
@@ -20,9 +21,11 @@ use crate::error::{Action, StorageError};
 
 /// A disk hangs if a write has been running for this long. Requests stop waiting for it, so that their other batches go on.
 pub const HANGS_AFTER: Duration = Duration::from_secs(10);
-/// A health check fails if a write has been running for this long. It is less than the timeout of `flowstone doctor`.
+/// A health check fails if a write has been running for this long. This is less than the timeout of
+/// `flowstone doctor`.
 const UNHEALTHY_AFTER: Duration = Duration::from_secs(2);
-/// A health check trusts a test write for this long, so clients cannot cause more of them.
+/// A health check reuses the result of a test write for this long, so clients cannot cause more
+/// test writes.
 const TEST_LASTS: Duration = Duration::from_secs(1);
 /// How often a health check looks for the end of its test write.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -56,7 +59,7 @@ struct OldestCommit(AtomicU64);
 #[derive(Default)]
 struct Openings {
     count: usize,
-    /// When the last one ended, or the first one began.
+    /// When the last opening ended, or the first one began.
     since: Instant,
 }
 
@@ -65,9 +68,10 @@ struct Openings {
 struct Test {
     running_since: Option<Instant>,
     ended: Option<Instant>,
-    /// How long the last one took, until [`LogDir::take_commits`] has returned that.
+    /// How long the last test write took. [`LogDir::take_commits`] takes this value.
     took: Option<Duration>,
-    /// Whether the last one could not open its file, because the file system is read-only or has an I/O error.
+    /// Whether the last test write could not open its file, because the file system is read-only or
+    /// has an I/O error.
     was_refused: bool,
 }
 
@@ -80,7 +84,7 @@ pub struct RecentCommits {
     pub running: Duration,
     /// The bytes of the commits that have ended.
     pub bytes: u64,
-    /// How long logs have been waiting to be opened while none was.
+    /// How long logs have been waiting to be opened while no opening has ended.
     pub opening: Duration,
     /// The age of the test write that has not ended.
     pub test_running: Option<Duration>,
@@ -152,7 +156,7 @@ impl Meter {
         self.publish();
         let progress = self.dir.progress();
         let nanos = turn_began().0.saturating_sub(began.0);
-        // A group whose logs all need a preparation ends at once, and is no commit.
+        // A group whose logs all need a preparation ends at once, and does not count as a commit.
         if nanos > 0 {
             self.times.borrow_mut().record(nanos);
         }
@@ -247,7 +251,8 @@ impl LogDir {
         self.progress().hanging_reads.load(Relaxed) > 0
     }
 
-    /// Begins a test write, unless one has just ended. An idle disk shows nothing by itself.
+    /// Begins a test write, unless one has just ended. Without a write, an idle disk shows no
+    /// problem.
     pub fn refresh_test_write(&self, direct: bool) {
         let ended = lock(&self.progress().test).ended;
         if ended.is_none_or(|ended| now().since(ended) >= TEST_LASTS) {
@@ -255,7 +260,8 @@ impl LogDir {
         }
     }
 
-    /// Why it takes no writes now, if it takes none. Waits for the test write that is running.
+    /// Why the directory takes no writes now, or `None` if it takes writes. Waits for a running
+    /// test write.
     pub async fn check_writes(&self) -> Option<DiskProblem> {
         let progress = self.progress();
         let awaited = lock(&progress.test).running_since;
@@ -317,7 +323,8 @@ impl LogDir {
         Ok(())
     }
 
-    /// Whether its replicas are kept out of their ISRs, and new logs go to other directories, because its disk is slow.
+    /// Whether the disk is slow. Its replicas are then kept out of their ISRs, and new logs go to
+    /// other directories.
     pub fn is_slow(&self) -> bool {
         self.progress().is_slow.load(Relaxed)
     }

@@ -194,7 +194,7 @@ impl Log {
         self.read_on_within(from, below, READ_BYTES_MAX).await
     }
 
-    /// The same for at most `bytes_max` bytes, but at least one batch.
+    /// As `read_on`, for at most `bytes_max` bytes, but at least one batch.
     pub(crate) async fn read_on_within(
         &self,
         from: Offset,
@@ -471,7 +471,7 @@ impl OpenLog {
         if located.base == base { located.bytes } else { 0 }
     }
 
-    /// The offset behind the written batches of the segment at `base`.
+    /// The offset after the written batches of the segment at `base`.
     pub fn written_end(&self, base: Offset) -> Offset {
         let state = self.state.borrow();
         let written = state.writer.ends().written();

@@ -34,7 +34,7 @@ impl AsRef<[u8]> for Window {
     }
 }
 
-/// Whether a response waits for a read. Such reads do not queue behind the others.
+/// Whether a response waits for a read. Such a read does not queue behind the read-ahead.
 #[derive(Clone, Copy)]
 pub(crate) enum Need {
     Now,
@@ -47,7 +47,7 @@ type Key = (u64, Offset, u64);
 /// One read from disk.
 pub(crate) struct Piece {
     key: Key,
-    /// The position behind it.
+    /// The position after the piece.
     pub end: u64,
     /// `None` if the read did not begin, because the log's files were changing.
     read: OnceCell<Option<Result<Window, ReadError>>>,
@@ -57,7 +57,7 @@ pub(crate) struct Piece {
 }
 
 impl Piece {
-    /// Its bytes from `position` on. `None` if not all of them were read.
+    /// The piece's bytes from `position` on. `None` if not all of them were read.
     pub async fn bytes_from(&self, position: u64) -> Option<Result<Window, ReadError>> {
         if self.read.get().is_none() {
             self.is_read.notified().await;
@@ -77,7 +77,7 @@ pub(crate) struct ReadCache {
     pieces: BTreeMap<Key, Rc<Piece>>,
     order: BTreeSet<(Instant, Key)>,
     memory: usize,
-    /// The memory that it may take now.
+    /// The memory that the cache may take now.
     pub room: usize,
 }
 
@@ -86,7 +86,8 @@ impl ReadCache {
         self.memory
     }
 
-    /// Evicts pieces until they fit into `room`. The last one stays: a reader is about to use it.
+    /// Evicts pieces until they fit into `room`. The last piece stays, because a reader is about to
+    /// use it.
     pub fn shrink(&mut self, room: usize) {
         self.room = room;
         while self.memory > room
@@ -97,7 +98,8 @@ impl ReadCache {
         }
     }
 
-    /// Notes that a reader has got the bytes at `positions`. Pieces that end there are kept only for other readers.
+    /// Notes that a reader has received the bytes at `positions`. Pieces that end there are kept
+    /// only for other readers.
     pub fn passed(&mut self, log: u64, base: Offset, positions: &Range<u64>) {
         let before = self.pieces.range((log, base, 0)..(log, base, positions.end)).rev();
         for (key, piece) in before.take_while(|(_, piece)| piece.end > positions.start) {
@@ -126,7 +128,8 @@ impl ReadCache {
 }
 
 impl OpenLog {
-    /// The piece with the first of `positions`. If there is none, begins to read them, as far as no other piece has them.
+    /// The piece that has the first of `positions`. If there is none, begins to read `positions`,
+    /// up to the next existing piece.
     pub(crate) fn piece(
         self: &Rc<Self>,
         base: Offset,

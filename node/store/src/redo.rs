@@ -7,9 +7,10 @@
 //! - The journal's files are removed only when all their batches are flushed in the segments, or copied for a log that
 //!   cannot be read now (`keep.rs`).
 //! - A second replay changes nothing.
-//! - A missing file is created only if all pieces for it say that it was not durable yet. Any other piece shows that it was deleted.
-//! - Damage to flushed batches is never silent. Where the log is known, its recovery point tells that it held them. Where
-//!   it is not, the directory is refused.
+//! - A missing file is created only if all its pieces are marked as written before the file was
+//!   durable. Any other piece shows that the file was deleted.
+//! - Damage to flushed batches is never silent. If their log is known, its recovery point records
+//!   that it held them. If their log is unknown, the directory is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -32,7 +33,7 @@ use crate::load::remove;
 
 /// Partitions that are worked on at once.
 const AT_ONCE: usize = 32;
-/// Bytes that one write brings where pieces follow each other.
+/// The size of one write of consecutive pieces.
 const WRITE_BYTES: usize = 1 << 20;
 /// Most pieces of one write. They are read at once, and each takes at least a page of memory.
 const WRITE_PIECES_MAX: usize = 64;
@@ -40,18 +41,20 @@ const WRITE_PIECES_MAX: usize = 64;
 /// Partitions whose pieces are still in the journal, and why.
 pub(crate) type NotRedone = BTreeMap<Partition, StorageError>;
 
-/// What was redone.
+/// The result of a replay.
 pub(crate) struct Redone {
-    /// Up to where each log was on stable storage in the journal. It is in its segments now, as far as it was whole.
+    /// For each log, the end of its durable records in the journal. The intact records are in the
+    /// segments now.
     pub ends: BTreeMap<(String, i32), Offset>,
-    /// The names of the journal's files, which may go.
+    /// The names of the journal's files, which may now be removed.
     pub files: Vec<String>,
-    /// Logs that could not be read. A journal file of their own has their records, for the next start.
+    /// Logs that could not be read. A separate journal file has their records, for the next start.
     pub offline: NotRedone,
 }
 
-/// Redoes the journal's files among `entries` of the directory `dir`, for [`drop_journal`] to remove. Where one was
-/// damaged so that nobody knows which logs lack something, an error, unless an operator gave up what they lack.
+/// Replays the journal's files among the `entries` of the directory `dir`. [`drop_journal`] removes
+/// them afterwards. Fails if a file is damaged and the affected logs are unknown, unless an
+/// operator has accepted the loss.
 ///
 /// A power failure can undo the creation or the allocation of a segment. So this may need space.
 pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, StorageError> {
@@ -70,14 +73,16 @@ pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, Sto
     }
     let partitions = pieces.len();
     let dir_path = Rc::<Path>::from(dir);
-    // First: the pieces of a deleted topic of the same name must find a directory that does not change.
+    // Create the directories first. The pieces of a deleted topic of the same name must find a
+    // directory that does not change.
     let not_created = create_directories(&dir_path, entries, &pieces).await;
     let redone =
         gather_bounded(pieces.into_iter().collect(), AT_ONCE, |(partition, mut pieces)| {
             let dir = dir_path.clone();
             let error = not_created.get(&partition).cloned();
             async move {
-                // Stable: what was journaled twice at one place is the same.
+                // The sort is stable. Pieces that were journaled twice for one position have the
+                // same bytes.
                 pieces.sort_by_key(|piece| (piece.segment, piece.position));
                 let done = match error {
                     Some(error) => Err(error),
@@ -96,7 +101,7 @@ pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, Sto
                 bytes += done.bytes;
                 ends.extend(done.end.map(|end| ((partition.0, partition.1), end)));
             }
-            // The disk failed, or has no space: that is not the trouble of one log.
+            // The disk has failed or is full, which affects more than this log.
             Err(error) if error.is_failed_write() || error.may_pass() => return Err(error),
             Err(cause) => {
                 offline.insert(partition.clone(), StorageError::NotRedone(Arc::new(cause)));
@@ -113,9 +118,9 @@ pub(crate) async fn redo(dir: &Path, entries: &[DirEntry]) -> Result<Redone, Sto
     Ok(Redone { ends, files: journals, offline })
 }
 
-/// Removes the files of a journal that was redone, and the operator's leave to give up what they lack. Flushed even where
-/// there are none: of a process that was killed after it removed them, a power cut could bring them back, behind what is
-/// written from now on.
+/// Removes the files of a replayed journal, and the operator's file that accepts a loss. The
+/// directory is flushed even if there are no files. A killed process may have removed them, and a
+/// power cut could bring them back after new records were written.
 pub(crate) async fn drop_journal(dir: &Path, files: &[String]) -> Result<(), StorageError> {
     remove(dir, files).await?;
     remove(dir, &[names::CUT_ALLOWED.to_owned()]).await
@@ -143,39 +148,44 @@ async fn create_directory(dir: &Path, (topic, index, id): &Partition) -> Result<
     match owner(&path, *id).await? {
         Owner::This => {}
         Owner::Nobody if !has_segments(&path).await? => {}
-        Owner::Nobody | Owner::Bent(_) | Owner::Other(_) | Owner::Unreadable(_) => return Ok(()),
+        Owner::Nobody | Owner::DamagedId(_) | Owner::Other(_) | Owner::Unreadable(_) => {
+            return Ok(());
+        }
     }
     write_file(&path, names::PARTITION_METADATA, encode_partition_metadata(*id)).await?;
     flush_names(dir).await
 }
 
-/// What was redone of one partition.
+/// The result of replaying one partition.
 #[derive(Default)]
-struct Done {
+struct RedonePartition {
     bytes: u64,
-    /// The offset after the last batch that the journal had of it.
+    /// The offset after the partition's last batch in the journal.
     end: Option<Offset>,
 }
 
-/// Puts the pieces of one partition in place, flushed. They are sorted by their places.
+/// Writes and flushes the pieces of one partition. They must be sorted by segment and position.
 async fn redo_partition(
     dir: &Path,
     (topic, index, id): &Partition,
     pieces: &[Piece],
-) -> Result<Done, StorageError> {
+) -> Result<RedonePartition, StorageError> {
     let path = dir.join(names::partition_dir(topic, *index));
-    // The directory has been on stable storage, with its topic's id. If it is not there, or another topic's, this one was deleted.
+    // The directory was on stable storage, with its topic id. If it is missing, or belongs to
+    // another topic, this topic was deleted.
     if !fs::exists(&path).await.map_err(StorageError::io(Action::Find, &path))? {
-        return Ok(Done::default());
+        return Ok(RedonePartition::default());
     }
     match owner(&path, *id).await? {
-        Owner::This | Owner::Bent(_) => {}
-        // The topic's id was on stable storage before the first segment took space: somebody removed it.
+        Owner::This | Owner::DamagedId(_) => {}
+        // The topic id was on stable storage before the first segment took space, so somebody has
+        // removed the id.
         Owner::Nobody if has_segments(&path).await? => return Err(missing(&path, *id)),
-        Owner::Other(_) | Owner::Nobody => return Ok(Done::default()),
+        Owner::Other(_) | Owner::Nobody => return Ok(RedonePartition::default()),
         Owner::Unreadable(error) => return Err(error),
     }
-    let mut done = Done { bytes: pieces.iter().map(|piece| piece.len as u64).sum(), end: None };
+    let mut done =
+        RedonePartition { bytes: pieces.iter().map(|piece| piece.len as u64).sum(), end: None };
     for of_segment in pieces.chunk_by(|a, b| a.segment == b.segment) {
         let segment = of_segment[0].segment;
         let log = path.join(names::segment_file(segment, FileKind::Log));
@@ -207,11 +217,12 @@ async fn redo_partition(
                 done.end = done.end.max(write_row(&file, &log, row).await?);
             }
         }
-        // A flush that failed may have lost the file's size for good, with or without a marker that says
-        // so: no later one speaks of it, unless it changes.
+        // A failed flush may have lost the file's size, even if no marker records the failure. A
+        // later flush covers the size only if the size changes.
         let resize = async {
             let len = file.len().await?.max(reach);
-            // By one byte: a crash between the two leaves less than a batch has, which readers pass over.
+            // Change the size by only one byte. A crash between the two calls then leaves less than
+            // a batch, which readers skip.
             file.set_len(len + 1).await?;
             file.set_len(len).await
         };
@@ -224,7 +235,7 @@ async fn redo_partition(
     Ok(done)
 }
 
-/// Writes pieces that follow each other; returns the offset after their last batch.
+/// Writes consecutive pieces. Returns the offset after their last batch.
 async fn write_row(
     file: &File,
     path: &Path,

@@ -13,9 +13,10 @@
 //! | `swap.rs` | puts them in the place of the old ones |
 //!
 //! Invariants:
-//! - A restore changes no intact byte. So a crash leaves each sector as it was, or mended.
+//! - A restore changes no intact byte. So a crash leaves each sector as it was, or repaired.
 //! - A crash during a copy leaves all old segments, or all new ones.
-//! - A repair gives up for a truncation, a move or a shutdown, also while it waits for another replica.
+//! - A repair is aborted by a truncation, a move or a shutdown, even while it waits for another
+//!   replica.
 //! - A shard mends the holes of one segment at a time, and makes one copy at a time. Neither waits for the other.
 
 mod copy;
@@ -48,7 +49,7 @@ pub use sources::Sources;
 
 /// How long a repair waits for a compaction of its log to give up. The repairs of other logs wait meanwhile.
 const BEGIN_PATIENCE: Duration = Duration::from_secs(5);
-/// How long a copy waits for replication, and how often it looks.
+/// How long a copy waits for replication, and how often it checks.
 const REPLICATION_PATIENCE: Duration = Duration::from_secs(10);
 const REPLICATION_PAUSE: Duration = Duration::from_millis(50);
 
@@ -140,7 +141,7 @@ impl<S: Sources> Repair<'_, S> {
             Err(error) if ReadError::from(error.clone()).is_missing_file() => Some(base),
             Err(error) => return Err(error.into()),
         };
-        let reported = log.state.borrow().damaged.unreadable_in(base);
+        let reported = log.state.borrow().damaged.unreadable_offset_in(base);
         if let (None, Some(offset)) = (inexact, reported) {
             // The batches look intact, but an index may contradict them, or be damaged itself.
             inexact = (!self.unless_outdated(log.can_read(offset)).await?).then_some(offset);

@@ -4,8 +4,9 @@
 //! full disk, the reserve is emptied for such a step and filled again after it. The metadata log and `quorum-state` may use the
 //! reserve too: without them the node does not start, and no topic can be deleted.
 //!
-//! Invariant: records, indexes and new partitions take space only while the reserve is whole. On a full disk, hundreds of logs ask
-//! for space twice a second. If they got a part of each loan, nothing would be left for the steps that free the disk.
+//! Invariant: records, indexes and new partitions take space only while the reserve is whole. On a
+//! full disk, hundreds of logs ask for space twice a second. If they got some space each time the
+//! reserve is emptied, nothing would be left for the steps that free the disk.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -26,12 +27,12 @@ use crate::undelete::KeptLogs;
 
 /// Enough for a checkpoint of 50,000 partitions, and for what a follower has fetched.
 const RESERVE_BYTES: u64 = 4 << 20;
-/// It grows by so much at a time.
+/// The reserve grows by this much at a time.
 const STEP_BYTES: u64 = 256 << 10;
 /// The metadata log does not get this last part, so that retention can still free the disk.
 const LAST_BYTES: u64 = 1 << 20;
 
-/// What the shards know of a directory's reserve.
+/// The state of a directory's reserve, which the shards share.
 #[derive(Default)]
 pub(crate) struct Reserve(Mutex<ReserveState>);
 
@@ -39,9 +40,9 @@ pub(crate) struct Reserve(Mutex<ReserveState>);
 struct ReserveState {
     content: Content,
     is_being_filled: bool,
-    /// Steps that use the reserve's space, or wait for it.
+    /// The number of steps that use the reserve's space, or wait for it.
     borrowers: usize,
-    /// Steps that take space beside the reserve.
+    /// The number of steps that take space outside the reserve.
     takers: usize,
 }
 
@@ -56,8 +57,8 @@ enum Content {
     Whole,
 }
 
-/// Changes the state when a step ends, also if the step is given up on the way.
-struct AtEnd<'a>(&'a Reserve, fn(&mut ReserveState));
+/// Changes the state when a step ends, even if the step is cancelled.
+struct StepGuard<'a>(&'a Reserve, fn(&mut ReserveState));
 
 impl Reserve {
     /// Whether the free space is meant for a step that has emptied the reserve.
@@ -65,25 +66,25 @@ impl Reserve {
         self.state().borrowers > 0
     }
 
-    fn begin_filling(&self) -> Option<AtEnd<'_>> {
+    fn begin_filling(&self) -> Option<StepGuard<'_>> {
         let mut state = self.state();
         let is_due = state.content != Content::Whole && state.borrowers == 0;
         (is_due && !std::mem::replace(&mut state.is_being_filled, true))
-            .then(|| AtEnd(self, |state| state.is_being_filled = false))
+            .then(|| StepGuard(self, |state| state.is_being_filled = false))
     }
 
-    fn begin_taking(&self) -> Option<AtEnd<'_>> {
+    fn begin_taking(&self) -> Option<StepGuard<'_>> {
         let mut state = self.state();
         (state.content != Content::Short && state.borrowers == 0).then(|| {
             state.takers += 1;
-            AtEnd(self, |state| state.takers -= 1)
+            StepGuard(self, |state| state.takers -= 1)
         })
     }
 
     /// Returns once no running step would take the space that the reserve frees.
-    async fn borrow(&self) -> AtEnd<'_> {
+    async fn borrow(&self) -> StepGuard<'_> {
         self.state().borrowers += 1;
-        let loan = AtEnd(self, |state| state.borrowers -= 1);
+        let loan = StepGuard(self, |state| state.borrowers -= 1);
         self.wait_while(|state| state.takers > 0 || state.is_being_filled).await;
         assert!(self.state().takers == 0, "no step takes space while the reserve is lent");
         self.state().content = Content::Short;
@@ -101,14 +102,15 @@ impl Reserve {
     }
 }
 
-impl Drop for AtEnd<'_> {
+impl Drop for StepGuard<'_> {
     fn drop(&mut self) {
         self.1(&mut self.0.state());
     }
 }
 
 impl LogDir {
-    /// Makes the reserve, or fills it, unless it is whole. Call it again and again: the disk may have no space now.
+    /// Creates or fills the reserve, unless it is whole. Call this repeatedly, because the disk may
+    /// have no space now.
     pub async fn keep_reserve(&self) {
         let reserve = self.reserve();
         if self.failure().is_some() {
@@ -119,7 +121,7 @@ impl LogDir {
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
         let fill = async {
             let file = File::open(&path, options).await?;
-            // In steps: the last borrower may have kept a part of the space.
+            // Allocate in steps, because the last borrower may have kept a part of the space.
             let from = file.len().await? / STEP_BYTES * STEP_BYTES;
             for at in (from..RESERVE_BYTES).step_by(STEP_BYTES as usize) {
                 reserve.state().content = Content::Short;
@@ -155,8 +157,8 @@ impl LogDir {
         step.await
     }
 
-    /// Like `with_space`, for a step that leads to free space, or keeps none. If the disk stays full, does the step once more
-    /// with the reserve.
+    /// Like `with_space`, for a step that frees space in the end, or keeps no space. If the disk
+    /// stays full, repeats the step with the reserve.
     pub async fn with_reserve<T>(
         &self,
         step: impl AsyncFn() -> Result<T, StorageError>,
@@ -191,8 +193,9 @@ impl LogDir {
     }
 }
 
-/// Does a step of the journal's replay. If the disk is full, does it once more with all that the log directory can spare: the
-/// reserve, the unused parts of the journal, and what was deleted and only waits for its removal.
+/// Runs a step of the journal's replay. If the disk is full, frees all space that the log directory
+/// can spare, and repeats the step. That space is the reserve, the unused parts of the journal, and
+/// the files that are marked for removal.
 pub(crate) async fn with_space_at_start<T>(
     dir: &Path,
     mut step: impl AsyncFnMut() -> Result<T, StorageError>,

@@ -15,7 +15,7 @@ use crate::home::{flush_names, write_file};
 use crate::log::{Log, LogState, OpenLog};
 use crate::store::Store;
 
-/// Retention looks at this many logs before other tasks have a turn.
+/// Retention checks this many logs before other tasks have a turn.
 const LOGS_IN_A_ROW: usize = 1000;
 
 impl Store {
@@ -45,7 +45,8 @@ impl Store {
             }
             let expiration = self.shard().producer_expiration_ms.get();
             log.state.borrow_mut().core.producers.expire(time, expiration);
-            // It never waits: a swap or a truncation may itself wait for the space that other logs free here.
+            // Retention never waits here, because a swap or a truncation may itself wait for the
+            // space that other logs free.
             let Some(_retention) = log.tasks.try_begin(Activity::Retention) else { continue };
             if let Err(error) = retain(&log, time).await {
                 warn!(log = %log.path().display(), %error, "retention failed: next attempt at the next check");
@@ -58,9 +59,10 @@ impl Store {
         if gone.is_empty() || self.shard().config.dirs[at].failure().is_some() {
             return;
         }
-        // The log starts first: a power cut can undo some of the removals, and recovery then leaves out what is
-        // below the start. Where a full disk has no space for them, the removals are made durable one by one,
-        // so that what a power cut brings back has no gaps.
+        // Store the log start offsets first. A power cut can undo some of the removals, and
+        // recovery then ignores the segments below the start. If a full disk has no space for the
+        // checkpoint, the removals are made durable one by one. The segments that a power cut
+        // brings back then have no gaps.
         let one_by_one = !self.checkpoint(at).await;
         for log in gone {
             if let Err(error) = retire(&log, one_by_one).await {
@@ -70,11 +72,11 @@ impl Store {
     }
 }
 
-/// Gives up what retention says may go.
+/// Drops the log's expired segments.
 async fn retain(log: &Rc<OpenLog>, now: Timestamp) -> Result<(), ReadError> {
     let mut may_roll = true;
     loop {
-        log.report(); // What was just flushed is told first: no log starts above its durable end.
+        log.report(); // Report the last flush first: no log starts above its durable end.
         let expired = {
             let state = log.state.borrow();
             if !state.writer.is_open() || log.shard.closed.get() || log.is_suspended() {
@@ -84,10 +86,11 @@ async fn retain(log: &Rc<OpenLog>, now: Timestamp) -> Result<(), ReadError> {
         };
         if may_roll && is_stuck(log) {
             if roll_before_waiting(log, expired == Expired::Active) {
-                // The committer leaves the segment at its next attempt. The segment goes at the check after that.
+                // The committer ends the segment at its next attempt. The next retention check
+                // after that deletes it.
                 log.disk().next_retention.set(flowstone_runtime::now());
             }
-            // An ordinary roll would end the segment behind the waiting batches.
+            // An ordinary roll would end the segment after the waiting batches.
             may_roll = false;
             continue;
         }
@@ -95,7 +98,7 @@ async fn retain(log: &Rc<OpenLog>, now: Timestamp) -> Result<(), ReadError> {
             Expired::Nothing => return Ok(()),
             Expired::Undated(base) => date(log, base).await?,
             Expired::Active => {
-                may_roll = false; // Once: old records may arrive as fast as they go.
+                may_roll = false; // Roll only once: expired records may keep arriving.
                 log.roll().await;
             }
             Expired::Oldest(count) => return forget(log, count).await,
@@ -107,7 +110,8 @@ async fn retain(log: &Rc<OpenLog>, now: Timestamp) -> Result<(), ReadError> {
 pub(crate) async fn date(log: &Rc<OpenLog>, base: Offset) -> Result<(), ReadError> {
     let largest = match largest_timestamp(log, base).await {
         Ok(largest) => largest,
-        // What cannot be read tells no time, and must not stay for ever: its file's time counts.
+        // An unreadable segment has no timestamp, but must not stay forever. So its file's time is
+        // used.
         Err(ReadError::Corrupt { .. } | ReadError::OldFormat { .. }) => None,
         Err(error) if error.is_missing_file() => None,
         Err(error) => return Err(error),
@@ -118,8 +122,9 @@ pub(crate) async fn date(log: &Rc<OpenLog>, base: Offset) -> Result<(), ReadErro
 
 /// The timestamp by which the sealed segment at `base` expires. `None` if its file's time counts.
 ///
-/// An empty file may be much younger than the records that it stands for, so it expires with the next records at the latest. That does
-/// not hold while its own records may come back: they may have later timestamps, and other replicas follow the log start.
+/// An empty file may be much younger than the records that it replaces, so it expires with the next
+/// records at the latest. The exception is a segment whose own records may still be restored. They
+/// may have later timestamps, and other replicas follow the log start offset.
 pub(crate) async fn largest_timestamp(
     log: &Rc<OpenLog>,
     base: Offset,
@@ -169,7 +174,7 @@ fn roll_before_waiting(log: &OpenLog, has_expired: bool) -> bool {
     let waiting: Vec<_> =
         state.writer.queued_batches().map(header).collect::<Option<_>>().unwrap_or_default();
     let may_go = waiting.first().is_some_and(|first| {
-        // The journal has the places of early batches.
+        // The journal has already recorded the positions of early batches.
         !state.writer.has_early_batches()
             && first.base_offset <= state.committed()
             && (has_expired || first.base_offset <= state.core.start())
@@ -184,7 +189,7 @@ fn roll_before_waiting(log: &OpenLog, has_expired: bool) -> bool {
     true
 }
 
-/// Forgets the `count` oldest segments, or those of them that nobody writes or stores.
+/// Forgets the `count` oldest segments, except those that are still being written or stored.
 async fn forget(log: &Rc<OpenLog>, count: usize) -> Result<(), ReadError> {
     // The file of the next segment must be durable first. Otherwise a replay could create a deleted segment again.
     let next = {
@@ -200,7 +205,7 @@ async fn forget(log: &Rc<OpenLog>, count: usize) -> Result<(), ReadError> {
     log.flush_ended().await?;
     let has_producers = keep_producers(log, count).await?;
     let mut state = log.state.borrow_mut();
-    // A segment that is being stored is not taken from under its task (KAFKA-19571).
+    // A segment is not removed while a task is storing it (KAFKA-19571).
     let storing = state.sealing.keys().next().filter(|_| !has_producers);
     let kept = storing.map_or(next, |base| next.min(*base));
     let count =
@@ -210,7 +215,7 @@ async fn forget(log: &Rc<OpenLog>, count: usize) -> Result<(), ReadError> {
     let start = state.core.start();
     let local = state.core.local_start();
     drop(state);
-    log.store_sealed(); // Others wanted to, perhaps, while the producers were stored.
+    log.store_sealed(); // Storing the producers may have blocked other attempts.
     log.note();
     if !gone.is_empty() {
         log.watcher.start_raised();
@@ -221,8 +226,9 @@ async fn forget(log: &Rc<OpenLog>, count: usize) -> Result<(), ReadError> {
     Ok(())
 }
 
-/// Stores the producers that only the batches of the `count` oldest segments tell of: those segments ended, and were not
-/// stored for want of space. Returns `false` if there is still none, or if another task stores segments.
+/// Stores the producer state that only the batches of the `count` oldest segments have. This is
+/// needed if those segments were not stored for lack of space. Returns `false` if there is still no
+/// space, or if another task is storing segments.
 async fn keep_producers(log: &Rc<OpenLog>, count: usize) -> Result<bool, StorageError> {
     let Some(_storing) = log.tasks.try_begin(Activity::Store) else { return Ok(false) };
     let sealed = {
@@ -248,8 +254,8 @@ async fn keep_producers(log: &Rc<OpenLog>, count: usize) -> Result<bool, Storage
     }
 }
 
-/// Renames the files of the expired segments, to be removed after `file.delete.delay.ms`. `one_by_one`: each rename is on
-/// stable storage before the next.
+/// Renames the files of the expired segments, to be removed after `file.delete.delay.ms`. With
+/// `one_by_one`, each rename is on stable storage before the next.
 async fn retire(log: &OpenLog, one_by_one: bool) -> Result<(), StorageError> {
     let Some(_retention) = log.tasks.try_begin(Activity::Retention) else { return Ok(()) };
     let due = now().after(millis(log.state.borrow().core.config().file_delete_delay_ms));
@@ -269,8 +275,10 @@ async fn retire(log: &OpenLog, one_by_one: bool) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Below a stored log start, the batches go first: without their indexes, all of the log would be read again after a crash.
-/// Otherwise recovery would take indexes without their batches for a loss (`shortened.rs`). The batches need the snapshot.
+/// If the log start offset is stored, the `.log` file is removed first. A `.log` file without
+/// indexes would make recovery read the whole log after a crash. If the offset is not stored, the
+/// indexes are removed first, because recovery would treat indexes without their batches as a loss
+/// (`shortened.rs`). The snapshot then stays as long as the batches, which need it.
 const fn removal_order(one_by_one: bool) -> [FileKind; 5] {
     use FileKind::{Log, OffsetIndex, Snapshot, TimeIndex, TransactionIndex};
     if one_by_one {
@@ -294,7 +302,7 @@ pub async fn retire_file(
     match fs::rename(&path, retired.as_ref()).await {
         Ok(()) => log.disk().retired.borrow_mut().push((due, retired.into())),
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        // The disk has no space for the longer name, and gets it back this way.
+        // The disk has no space for the longer name, so remove the file at once to free space.
         Err(error) if out_of_space(&error) => {
             fs::remove_file(&path).await.map_err(StorageError::io(Action::Remove, &path))?;
             log.committer().journal.segments_removed();

@@ -12,7 +12,7 @@ use crate::progress::{HANGS_AFTER, Progress};
 pub struct Room {
     limit: usize,
     used: Cell<usize>,
-    /// When bytes were last given back, or the first ones taken.
+    /// When bytes were last released, or when the first bytes were taken.
     moved: Cell<Instant>,
     /// `used`, integrated over time up to `changed`.
     byte_nanos: Cell<u128>,
@@ -45,13 +45,13 @@ impl Room {
         self.used.get() < self.limit
     }
 
-    /// If the limit is reached: since when the disk has stalled.
+    /// When the disk stalled, if the limit is reached.
     pub fn stalled_since(&self, disk: &Progress) -> Option<Instant> {
         (!self.has_room()).then(|| disk.stalled_since(self.moved.get()))
     }
 
-    /// Returns once there is room, or `false` where the disk hangs. A caller may then overshoot by what it
-    /// holds: one request.
+    /// Waits until there is room. Returns `false` if the disk hangs. The caller may then exceed the
+    /// limit by the one request that it holds.
     pub async fn wait(&self, disk: &Progress) -> bool {
         loop {
             let freed = self.freed.notified();

@@ -16,19 +16,21 @@ use crate::log::Log;
 
 /// Bytes that are copied at a time, unless a batch is larger. Many replicas may truncate at once.
 const COPY_BYTES: usize = 64 << 10;
-/// A copy that may be left out looks at the free space after so many bytes.
+/// An optional copy checks the free space again after this many bytes.
 const SPACE_LOOK_BYTES: u64 = 4 << 20;
-/// It leaves one in this many bytes of the volume free. With less, `flowstone doctor` calls the disk full.
+/// An optional copy leaves one in this many bytes of the volume free. With less, `flowstone doctor`
+/// reports the disk as full.
 const FREE_SHARE: u64 = 20;
-/// The copies that a log directory remembers. The next start finds others once these are removed.
+/// The most copies that a log directory remembers. Once these are removed, the next start finds the
+/// others.
 const REMEMBERED_MAX: usize = 32;
 
 /// How much a copy matters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SaveNeed {
-    /// It may take all free space.
+    /// The copy may take all free space.
     Required,
-    /// It fails before the disk is nearly full.
+    /// The copy fails before the disk is nearly full.
     IfRoom,
 }
 
@@ -37,7 +39,7 @@ pub enum SaveNeed {
 pub(crate) struct SavedCopies(Mutex<BTreeSet<PathBuf>>);
 
 impl SavedCopies {
-    /// Those among the entries of the log directory `dir`.
+    /// Finds the saved copies among the entries of the log directory `dir`.
     pub async fn find(dir: &Path, entries: &[DirEntry]) -> Self {
         let copies = Self::default();
         for entry in entries.iter().filter(|it| it.is_dir && it.name.ends_with(names::STRAY_DIR)) {

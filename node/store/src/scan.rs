@@ -1,4 +1,4 @@
-//! Goes through a segment's file from front to back: the core's scanner, fed from disk.
+//! Reads a segment's file from front to back, and feeds it to the scanner of `flowstone_log`.
 
 use std::path::PathBuf;
 
@@ -12,8 +12,9 @@ use crate::error::{Action, StorageError};
 
 /// How much is read at once: the largest pooled buffer.
 const SCAN_BYTES: usize = 1 << 20;
-/// Bytes behind the last indexed batch in which other batches may begin, whatever `index.interval.bytes` says now.
-/// Kafka's followers indexed each fetch once, some megabytes at most.
+/// Other batches may begin within this many bytes after the last indexed batch, whatever
+/// `index.interval.bytes` says now. Kafka's followers wrote one index entry for each fetch, which
+/// is a few megabytes at most.
 const UNINDEXED_BYTES_MAX: u64 = 16 << 20;
 
 /// A scan under way.
@@ -50,7 +51,7 @@ impl SegmentScan {
         }
     }
 
-    /// Why it ended, and how many bytes of the file are good.
+    /// Why the scan ended, and how many bytes of the file are valid.
     pub fn ended(&self) -> (End, u64) {
         (self.end, self.scanner.position())
     }
@@ -78,9 +79,10 @@ impl SegmentScan {
     }
 }
 
-/// Whether the stored indexes of a sealed segment were made when it ended. Those that a clean stop made before the
-/// segment grew lack what came later. Looks at the batches behind the last indexed one; damage among them is left to
-/// whoever reads them. Indexes that name an offset behind the last batch are not the segment's either.
+/// Whether the stored indexes of a sealed segment were written when the segment ended. Indexes from
+/// a clean shutdown lack the batches that were appended later. This checks the batches after the
+/// last indexed one, and leaves damage among them to their readers. Indexes with an offset past the
+/// last batch do not belong to the segment either.
 pub(crate) async fn are_of_whole(
     (file, path): (File, PathBuf),
     bytes: u64,

@@ -1,8 +1,8 @@
 //! Stores a segment that ended: truncates its file to its batches, writes indexes, epochs and producer snapshot.
 //!
-//! The producer snapshot is written last: a segment without one at its end is read again after a
-//! crash (`flowstone_log::recovery`). No acknowledged record depends on these files, so a failure is tried
-//! again with the next tick. One segment of a log at a time, in order.
+//! The producer snapshot is written last: a segment without a snapshot at its end is read again
+//! after a crash (`flowstone_log::recovery`). No acknowledged record depends on these files, so a
+//! failure is tried again with the next tick. A log stores one segment at a time, in order.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ use crate::error::{Action, StorageError};
 use crate::home::{flush_names, write_file};
 use crate::log::OpenLog;
 
-/// How often a shutdown tries to store what a log has left to store.
+/// How many times a shutdown tries to store a log's remaining segments.
 const LAST_ATTEMPTS: u32 = 3;
 
 impl OpenLog {
@@ -33,8 +33,8 @@ impl OpenLog {
             base
         };
         self.queue();
-        // Not stored yet, for want of space: those before it can go all the same, and the next tick, which
-        // tries it again, must not wait for us.
+        // Stop waiting if the segment cannot be stored for lack of space. The earlier segments can
+        // still be deleted, and the next tick, which retries, must not wait for this task.
         let unstored = || self.shard.unstored.borrow().iter().any(|log| Rc::ptr_eq(log, self));
         self.until(|state| {
             let online = state.writer.is_online();
@@ -44,9 +44,10 @@ impl OpenLog {
         .await;
     }
 
-    /// Makes the file of an empty active segment: its name holds the log's end, should all other segments go. Returns its base.
+    /// Creates the file of an empty active segment. Its name keeps the log end offset if all other
+    /// segments are deleted. Returns its base offset.
     pub async fn make_active(&self) -> Result<Offset, StorageError> {
-        // A commit may make it itself.
+        // A running commit may create the file itself.
         self.until(|state| state.writer.cursor().has_file || !self.tasks.has(Activity::Commit))
             .await;
         let Cursor { segment, has_file, .. } = self.state.borrow().writer.cursor();
@@ -60,7 +61,8 @@ impl OpenLog {
         self.log_dir().with_reserve(make).await.map(|()| segment)
     }
 
-    /// Starts to store the segments that the writer has left, unless that is under way.
+    /// Starts to store the segments that the writer has ended, unless a task is already storing
+    /// them.
     pub fn store_sealed(self: &Rc<Self>) {
         if self.state.borrow().next_to_store().is_none() {
             return;
@@ -80,7 +82,8 @@ impl OpenLog {
         });
     }
 
-    /// Stores them at a clean stop. There is no next tick, so a failure is tried again at once, a few times.
+    /// Stores the ended segments at a clean shutdown. There is no next tick, so a failure is
+    /// retried at once, a few times.
     pub async fn store_sealed_at_last(self: &Rc<Self>) -> Result<(), StorageError> {
         let _storing = self.tasks.begin(Activity::Store).await;
         for _ in 1..LAST_ATTEMPTS {
@@ -91,7 +94,7 @@ impl OpenLog {
         self.store_left().await
     }
 
-    /// Stores what the writer has left, up to the first that fails.
+    /// Stores the ended segments, up to the first failure.
     async fn store_left(self: &Rc<Self>) -> Result<(), StorageError> {
         loop {
             let Some(sealed) = self.state.borrow().next_to_store() else { return Ok(()) };
@@ -128,8 +131,9 @@ impl OpenLog {
     }
 }
 
-/// Stores what belongs to a segment of the partition at `path`. The snapshot last: it tells recovery that all before it
-/// is there. If a segment is stored a second time, its snapshot exists, and the other two indexes vouch for the transaction index.
+/// Stores the files of a segment of the partition at `path`. The snapshot is written last, because
+/// it tells recovery that all other files exist. If a segment is stored a second time, its snapshot
+/// already exists. The offset and time indexes then prove that the transaction index was written.
 pub(crate) async fn store_files(path: &Path, sealed: &Sealed) -> Result<(), StorageError> {
     let base = sealed.segment.base;
     if let Some(text) = &sealed.epochs {
@@ -145,7 +149,7 @@ pub(crate) async fn store_files(path: &Path, sealed: &Sealed) -> Result<(), Stor
 }
 
 impl crate::log::OpenLogState {
-    /// Gives up storing these oldest segments. The next segment stores the leader epochs that they were to store.
+    /// Cancels storing these oldest segments. The next segment stores their leader epochs instead.
     pub fn forget_unstored(&mut self, bases: &[Offset]) {
         let gone = bases.iter().filter_map(|base| self.sealing.remove(base));
         let Some(epochs) = gone.filter_map(|sealed| sealed.epochs.clone()).last() else { return };

@@ -28,13 +28,14 @@ use crate::retention::date;
 use crate::scan::SegmentScan;
 
 impl Log {
-    /// The end of the empty segments at the local start, unless the remote store was asked for them already. If the store has their
-    /// records, the local start must move behind them.
+    /// The end of the empty segments at the local start, unless the remote store was asked for them
+    /// already. If the store has their records, the local start must move past them.
     pub fn lost_front(&self) -> Option<Offset> {
         self.0.state.borrow().lost_front()
     }
 
-    /// Notes that the remote store lacks the empty segments that are left below `end`. They are repaired or skipped like any other.
+    /// Notes that the remote store lacks the empty segments that are left below `end`. They are
+    /// repaired or skipped like any other segment.
     pub fn note_store_asked(&self, end: Offset) {
         self.0.state.borrow_mut().store_asked_below = end;
     }
@@ -57,7 +58,8 @@ impl OpenLog {
         may_be_in_store || self.watcher.may_be_repaired()
     }
 
-    /// Notes the damage of the empty segments that have lost their batches. Nobody may read them for long, especially on a follower.
+    /// Notes the damage of the empty segments that have lost their batches. Otherwise the damage
+    /// could stay unnoticed for a long time, especially on a follower.
     pub async fn find_lost_segments(&self) {
         let spans =
             self.state.borrow().core.spans().filter(|it| it.segment.bytes == 0).collect::<Vec<_>>();
@@ -71,8 +73,8 @@ impl OpenLog {
         }
     }
 
-    /// Fails if the file of the segment at `base` has lost its last batches. If nobody else
-    /// may have them, the loss is accepted, as in Kafka.
+    /// Fails if the file of the segment at `base` has lost its last batches. If neither another
+    /// replica nor the remote store may have them, the loss is accepted, as in Kafka.
     pub async fn check_end(self: &Rc<Self>, base: Offset) -> Result<(), ReadError> {
         if !self.has_segment(base) || !self.state.borrow().is_stored(base) {
             return Ok(());
@@ -81,7 +83,7 @@ impl OpenLog {
         let next = self.state.borrow().core.locate(base).next;
         let Some(offset) = self.indexes(base, bytes).await?.lost_from else { return Ok(()) };
         if let Some(next) = next {
-            // The local start may have moved behind the segment meanwhile.
+            // The local start may have moved past the segment meanwhile.
             self.state.borrow().must_have(next.plus(-1))?;
         }
         let path = self.log_path(base);

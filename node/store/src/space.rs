@@ -54,9 +54,9 @@ struct Books {
 /// Which preallocated disk space the shards must free.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Recall {
-    /// The space that a log has allocated ahead beyond its fair part.
+    /// The space that a log has preallocated beyond its fair share.
     Excess,
-    /// All space that the logs have allocated ahead, and the space of the journals.
+    /// All space that the logs have preallocated, and the space of the journals.
     All,
 }
 
@@ -193,8 +193,8 @@ impl LogDir {
         drop(books);
         let dir = self.clone();
         spawn(async move {
-            // After an error, the last measurement stays in force. A failing disk is reported by
-            // the writes.
+            // After an error, the last measurement stays valid. A failing disk is reported by the
+            // writes.
             let _ = dir.measure_space().await;
             dir.space().books().measure_at = now().after(MEASURE_PAUSE);
         });

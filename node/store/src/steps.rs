@@ -37,7 +37,8 @@ impl OpenLogState {
     fn page_in_memory(&self) -> Option<Bytes> {
         let Cursor { segment, built, .. } = self.writer.cursor();
         let in_page = built as usize % PAGE_BYTES;
-        // A write to the page cache begins with its batches, so any bytes will do before them.
+        // A write to the page cache begins with its batches, so the bytes before them do not
+        // matter.
         let is_unused = in_page == 0 || self.writer.is_cached();
         let zeros = || is_unused.then(|| Bytes::from_static(&[0; PAGE_BYTES][..in_page]));
         self.tail.page_before(segment, built).or_else(zeros)

@@ -36,10 +36,11 @@ pub(crate) struct Shard {
     pub disks: Vec<Disk>,
     /// Bytes that are built and not in their segments.
     pub unwritten: Cell<u64>,
-    /// Indexes of sealed segments; and the memory of those of active ones, which each log has itself.
+    /// The cached indexes of sealed segments. `active_indexes` is the memory of the active
+    /// segments' indexes, which each log holds itself.
     pub indexes: RefCell<Lru<(u64, Offset), Rc<Indexes>>>,
     pub active_indexes: Cell<usize>,
-    /// By log and next offset.
+    /// The positions of readers, by log and next offset.
     pub cursors: RefCell<Lru<(u64, Offset), Cursor>>,
     pub reads: RefCell<ReadCache>,
     /// Logs that could not store a sealed segment.
@@ -47,9 +48,9 @@ pub(crate) struct Shard {
     pub logs: RefCell<BTreeMap<u64, Log>>,
     /// Logs that may have changed since the last checkpoint.
     pub changed: LogSet,
-    /// Logs whose traffic was not taken yet.
+    /// Logs with traffic that [`Store::take_traffic`] has not returned yet.
     pub with_traffic: RefCell<BTreeSet<u64>>,
-    /// How often a log was listed.
+    /// How many logs were listed so far.
     pub visits: Cell<u64>,
     /// Logs that are compacted.
     pub compacted: LogSet,
@@ -59,29 +60,30 @@ pub(crate) struct Shard {
     pub mending: local::Semaphore,
     /// The turn to search a large batch by time. It bounds the memory of zstd windows.
     pub inflating: local::Semaphore,
-    /// The turn to copy damaged segments again. Each copy counts on half of the free space.
+    /// The turn to copy damaged segments again. Each copy may take half of the free space.
     pub copying_again: local::Semaphore,
     /// Damaged places that were repaired.
     pub repairs: Cell<u64>,
-    /// Logs that wait for their turn to be opened. Sending lets one go first.
+    /// Logs that wait for their turn to be opened. Sending on a log's channel lets that log go
+    /// first.
     pub to_open: RefCell<BTreeMap<PartitionId, local::Sender<()>>>,
     pub files: RefCell<Lru<(u64, Offset), File>>,
     pub tails: RefCell<Tails>,
     /// The shard's memory now. See [`Store::set_memory`].
     pub memory_bytes: Cell<usize>,
-    /// As [`Store::leave_memory`] has set it.
+    /// The memory that [`Store::leave_memory`] has reserved for other uses.
     pub foreign_bytes: Cell<usize>,
-    /// What commits have added to the cached records since they last evicted any.
+    /// The bytes that commits have added to the cached records since the last eviction.
     pub grown_bytes: Cell<usize>,
     pub next_id: Cell<u64>,
     /// `producer.id.expiration.ms`.
     pub producer_expiration_ms: Cell<i64>,
     pub producers: RefCell<ProducerCounts>,
-    /// Shutting down: nothing is begun any more.
+    /// Whether the shard is shutting down. No new work begins then.
     pub closed: Cell<bool>,
 }
 
-/// What a store uses and does, for metrics.
+/// The resource use and the counters of a store, for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
     /// Open logs.
@@ -100,7 +102,7 @@ pub struct Usage {
     pub repairs: u64,
     /// Idempotent producers, each counted once for each log.
     pub producers: usize,
-    /// Those that were forgotten for lack of memory while they could still retry.
+    /// Producers that were forgotten for lack of memory while they could still retry.
     pub producers_forgotten_early: u64,
     /// Group commits so far.
     pub commits: CommitStats,
@@ -150,7 +152,8 @@ impl Store {
         Self(shard)
     }
 
-    /// Has the kernel provide the memory of tails and read-ahead, so that the first records do not wait for it.
+    /// Makes the kernel provide the memory of tails and read-ahead now, so that the first records
+    /// do not wait for it.
     pub async fn touch_memory(&self) {
         flowstone_runtime::touch_memory(self.0.config.memory_bytes / 8 * FILLED_EIGHTHS).await;
     }
@@ -175,7 +178,8 @@ impl Store {
         self.0.committers.iter().map(|committer| committer.stats().bytes).sum()
     }
 
-    /// Has the cache leave `bytes` of the shard's memory to others, in addition to all buffers of the shard.
+    /// Makes the cache leave `bytes` of the shard's memory to other uses, in addition to all
+    /// buffers of the shard.
     pub fn leave_memory(&self, bytes: usize) {
         // Batches that wait for a slow or a full disk were copied out of their buffers.
         let waiting = self.0.disks.iter().map(|disk| disk.waiting_bytes() + disk.backlog.bytes());
@@ -184,7 +188,7 @@ impl Store {
         self.0.shrink_cache();
     }
 
-    /// What the store uses and does.
+    /// The store's resource use and counters.
     pub fn usage(&self) -> Usage {
         let shard = &self.0;
         let mut commits = CommitStats::default();
@@ -227,7 +231,7 @@ impl Store {
 }
 
 impl Shard {
-    /// Which of its log directories has this id.
+    /// The index of the log directory with this id.
     pub fn dir_with_id(&self, id: Uuid) -> usize {
         let at = self.config.dirs.iter().position(|dir| dir.directory_id() == id);
         at.expect("the caller names one of the store's directories")
@@ -240,8 +244,9 @@ impl Shard {
         Committer::start(Journal::new(dir.clone(), direct_io, 0), Meter::new(dir), &self.config)
     }
 
-    /// A write or flush in a log directory failed, unless it was for want of space: all its logs go offline, those of
-    /// the other shards as soon as they look.
+    /// Takes a log directory offline if `error` is a failed write or flush. A full disk does not
+    /// count. This shard's logs go offline at once, and the logs of other shards at their next
+    /// check.
     pub fn fail_dir(&self, at: usize, error: &StorageError) {
         if error.is_failed_write() {
             self.config.dirs[at].fail(error);
@@ -249,7 +254,7 @@ impl Shard {
         self.follow_dir(at);
     }
 
-    /// Takes this shard's logs of a directory that is offline with it.
+    /// Takes this shard's logs in a directory offline, if that directory is offline.
     pub fn follow_dir(&self, at: usize) {
         let Some(error) = self.config.dirs[at].failure() else { return };
         let logs: Vec<Log> = self.logs.borrow().values().cloned().collect();

@@ -28,7 +28,8 @@ use crate::read::ReadOut;
 const SLOW_COMMIT: Duration = Duration::from_millis(10);
 /// A log counts as having readers for this long after a read.
 const READ_LASTS: Duration = Duration::from_mins(1);
-/// A log in the page cache keeps a run this long for its readers. Later ones read the kernel's copy.
+/// A log in the page cache keeps a run this long for its readers. Later readers read the kernel's
+/// copy.
 const CACHED_RUN_LASTS: Duration = Duration::from_millis(250);
 /// A run up to this size is small: about half of its memory is padding, or repeats the end of the
 /// previous run.
@@ -155,7 +156,7 @@ impl Run {
         self.pages.capacity()
     }
 
-    /// Whether so many bytes fit behind the run's batches.
+    /// Whether this many bytes fit after the run's batches.
     fn has_room(&self, bytes: usize) -> bool {
         self.range().end + bytes <= self.memory()
     }

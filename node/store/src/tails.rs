@@ -1,7 +1,8 @@
-//! Chooses which runs leave the tails of a shard: the oldest first, but logs that nobody reads get only a part of the memory.
+//! Chooses which runs are evicted from the tails of a shard. The oldest runs go first, but logs
+//! without readers get only a part of the memory.
 //!
-//! Runs that were built together share a huge page, which is reused only once all of them are gone. So they leave in the
-//! order in which they came, however often they are read.
+//! Runs that were built together share a huge page, which is reused only once all of them are gone.
+//! So runs are evicted in the order in which they were built, however often they are read.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -13,21 +14,23 @@ use crate::log::{Log, OpenLog};
 use crate::store::Shard;
 use crate::tail::Tail;
 
-/// Beside logs that are read, the others keep one in this many bytes. That is enough for the runs that are only in the journal.
+/// While some logs have readers, the logs without readers keep one in this many bytes. That is
+/// enough for the runs that are only in the journal.
 const UNREAD_SHARE: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Class {
     Read,
     Unread,
-    /// Its oldest run is evicted once it is in its segment.
+    /// The log's oldest run is evicted as soon as it is in its segment.
     Leaving,
 }
 
 /// The logs that have tails.
 #[derive(Default)]
 pub(crate) struct Tails {
-    /// For each log: its class and when its oldest run was built, and the memory of all its runs.
+    /// For each log: its eviction rank, and the memory of all its runs. The rank is the log's
+    /// class, and the time at which its oldest run was built.
     logs: HashMap<u64, ((Class, Instant), usize), FixedState>,
     by_age: [BTreeSet<(Instant, u64)>; 3],
     memory: [usize; 3],
@@ -39,7 +42,7 @@ impl Tails {
         self.memory.iter().sum()
     }
 
-    /// The memory of those that wait for a write before they can shrink.
+    /// The memory of the tails that must wait for a write before they can shrink.
     pub fn leaving(&self) -> usize {
         self.memory[Class::Leaving as usize]
     }
@@ -116,7 +119,7 @@ impl Shard {
             if is_dropped {
                 continue;
             }
-            // Empty, or not in its segment yet.
+            // The tail is empty, or its oldest run is not in its segment yet.
             let needs_write = state.tail.memory() > 0 && !inner.tasks.has(Activity::Write);
             drop(state);
             if needs_write {

@@ -33,7 +33,7 @@ impl Tasks {
     pub fn begin(self: &Rc<Self>, activity: Activity) -> impl Future<Output = Guard> + use<> {
         let begun = self.try_begin(activity).ok_or_else(|| {
             self.activities.borrow_mut().ask(activity);
-            self.notify(); // Some tasks give up for it.
+            self.notify(); // Some tasks give up for this activity.
             Guard { tasks: self.clone(), activity, release: Activities::withdraw }
         });
         async move {
@@ -69,7 +69,8 @@ impl Tasks {
         *self.activities.borrow() == only
     }
 
-    /// Returns once `reached`. It is checked when an activity ends, and after [`Tasks::notify`].
+    /// Returns once `reached` is true. It is checked when an activity ends, and after
+    /// [`Tasks::notify`].
     pub async fn until(&self, reached: impl Fn() -> bool) {
         while !reached() {
             self.changed.notified().await;

@@ -1,7 +1,8 @@
-//! What is done now and then: retention, compaction, late flushes, checkpoints, removal of what was given up.
+//! Periodic work: retention, compaction, late flushes, checkpoints, and the removal of deleted
+//! files.
 //!
-//! Each log directory has its own housekeeping: one whose disk hangs holds up no other. When something is
-//! due again goes by the monotonic clock.
+//! Each log directory has its own housekeeping, so a hanging disk delays no other directory. The
+//! monotonic clock decides when work is due.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -23,18 +24,20 @@ use crate::store::Store;
 const TICK: Duration = Duration::from_secs(1);
 /// How long a tick waits for the disks. Later ticks leave out a disk that has not answered by then.
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
-/// How long until what could not be removed is tried again.
+/// The pause before a failed removal is retried.
 const REMOVE_RETRY: Duration = Duration::from_mins(1);
-/// The removal of a file is late after `log.retention.check.interval.ms`, but not before this time.
+/// The removal of a file counts as late after `log.retention.check.interval.ms`, or after this time
+/// if that is longer.
 const REMOVE_LATE_MIN: Duration = Duration::from_secs(10);
-/// So many urgent files are removed at a time. A segment has four, and rolls need threads of the disk too.
+/// This many urgent files are removed at a time. A segment has four files, and rolls need the
+/// disk's threads too.
 const URGENT_AT_ONCE: usize = 32;
 /// The files of a deleted partition from this size on are removed one by one, so each can be late.
 const LARGE_FILE_BYTES: u64 = 1 << 20;
 
 impl Store {
-    /// Does what is due; the shard calls it about once a second. `time` is [`flowstone_runtime::guarded_clock`]. Returns when it is
-    /// done, where no disk hangs.
+    /// Does the work that is due. The shard calls this about once a second. `time` is
+    /// [`flowstone_runtime::guarded_clock`]. Returns when the work is done, unless a disk hangs.
     pub async fn tick(&self, time: Timestamp) {
         let shard = self.shard();
         let began = now();
@@ -51,15 +54,15 @@ impl Store {
         self.check_damage();
         let mut begun = Vec::new();
         for (at, disk) in shard.disks.iter().enumerate() {
-            if disk.is_kept.replace(true) {
-                continue; // It is at it since an earlier tick.
+            if disk.is_in_housekeeping.replace(true) {
+                continue; // The housekeeping of an earlier tick is still running.
             }
             let (done, ended) = oneshot();
             let store = self.clone();
             spawn(async move {
-                store.keep(at, time).await;
-                store.shard().disks[at].is_kept.set(false);
-                let _ = done.send(()); // The tick may have gone on.
+                store.do_housekeeping(at, time).await;
+                store.shard().disks[at].is_in_housekeeping.set(false);
+                let _ = done.send(()); // The tick may have stopped waiting.
             });
             begun.push(ended);
         }
@@ -70,7 +73,7 @@ impl Store {
     }
 
     /// The housekeeping of one log directory.
-    async fn keep(&self, at: usize, time: Timestamp) {
+    async fn do_housekeeping(&self, at: usize, time: Timestamp) {
         let shard = self.shard();
         let began = now();
         let disk = &shard.disks[at];
@@ -81,7 +84,8 @@ impl Store {
             self.retain_in(at, time).await;
         }
         self.remove_offloaded(at, time).await;
-        // Behind retention, which may have made room, and takes nothing that is being stored.
+        // This runs after retention, which may have freed space, and which skips segments that are
+        // being stored.
         let unstored: Vec<_> =
             shard.unstored.borrow_mut().extract_if(.., |log| log.dir() == at).collect();
         unstored.iter().for_each(OpenLog::store_sealed);
@@ -133,11 +137,11 @@ impl Store {
         }
     }
 
-    /// Whether it was written.
+    /// Writes the checkpoints of a log directory. Returns whether that has succeeded.
     pub(crate) async fn checkpoint(&self, at: usize) -> bool {
         let dir = &self.shard().config.dirs[at];
         if dir.failure().is_some() {
-            return false; // It was logged.
+            return false; // The failure was logged.
         }
         let written = dir.checkpoint().await;
         if let Err(error) = &written {
@@ -147,7 +151,7 @@ impl Store {
     }
 }
 
-/// Removes what was given up, once its time has come. Returns whether there was anything.
+/// Removes the deleted files and directories that are due. Returns whether any were due.
 async fn remove_retired(disk: &Disk, dir: &LogDir, late_after: Duration) -> bool {
     let began = now();
     let due: Vec<_> = disk.retired.borrow_mut().extract_if(.., |(at, _)| *at <= began).collect();
@@ -187,8 +191,8 @@ async fn remove_dir(dir: &LogDir, path: &Path, late_at: Instant) -> io::Result<(
     fs::remove_dir_in_steps(path, dir.deletion_pause()).await
 }
 
-/// On a saturated drive, each step of a removal waits behind the producers' writes, and the disk would fill up. So an urgent file is
-/// removed in one step, and beside others.
+/// On a saturated drive, each step of a removal waits behind the producers' writes, and the disk
+/// would fill up. So an urgent file is removed in one step, and in parallel with other files.
 fn is_urgent(dir: &LogDir, late_at: Instant) -> bool {
     now() > late_at || dir.is_full()
 }
@@ -201,7 +205,7 @@ async fn remove_file(dir: &LogDir, path: &Path, late_at: Instant) -> io::Result<
     }
 }
 
-/// Frees the runs that the page cache has too, also in a log that has become idle.
+/// Frees the runs that the page cache has too, even in a log that has become idle.
 fn drop_cached_runs(log: &OpenLog) {
     let mut state = log.state.borrow_mut();
     if !state.writer.is_cached() || state.tail.memory() == 0 {
@@ -212,7 +216,7 @@ fn drop_cached_runs(log: &OpenLog) {
     log.shard.count_tail(log.id, &state.tail);
 }
 
-/// `flush.ms`, in the modes that do not flush each group.
+/// Applies `flush.ms`, in the modes that do not flush each group.
 fn flush_if_late(log: &Rc<OpenLog>, now: Instant) {
     let is_late = log.state.borrow_mut().writer.tick(now);
     if is_late {

@@ -1,8 +1,9 @@
-//! What tiered storage needs of a log: its segments for an upload, and the local start offset.
+//! A log's interface for tiered storage: its segments for an upload, and the local start offset.
 //!
 //! Invariants:
 //! - The file `flowstone-tiered` has a new local start before retention removes a segment below it.
-//! - Nothing here lasts while the remote store is asked, so that store delays no truncation, move or shutdown.
+//! - Nothing here is held during a call to the remote store, so that store delays no truncation,
+//!   move or shutdown.
 
 use std::path::Path;
 
@@ -31,7 +32,7 @@ pub struct SegmentCopy {
     pub end: Offset,
     /// Bytes of batches.
     pub bytes: u64,
-    /// What retention by time goes by.
+    /// The timestamp that retention by time uses.
     pub largest_timestamp: Timestamp,
     /// The offset index.
     pub offset_index: Vec<u8>,
@@ -69,7 +70,7 @@ impl Log {
         self.0.state.borrow().core.has_remote_part()
     }
 
-    /// Looks at the leader epochs.
+    /// Calls `look` with the leader epochs.
     pub fn with_epochs<T>(&self, look: impl FnOnce(&Epochs) -> T) -> T {
         look(&self.0.state.borrow().core.epochs)
     }
@@ -103,7 +104,8 @@ impl Log {
         }
     }
 
-    /// Reads what belongs to the stored segment at `base`. Indexes and a snapshot that are missing or damaged are rebuilt.
+    /// Prepares the upload of the stored segment at `base`. Missing or damaged indexes and
+    /// snapshots are rebuilt.
     pub async fn segment_copy(&self, base: Offset) -> Result<SegmentCopy, ReadError> {
         let log = &self.0;
         let _reading = log.tasks.begin(Activity::Read).await;
@@ -120,7 +122,7 @@ impl Log {
             Ok(bytes) if ProducerState::load(&bytes, end, wall_clock()).is_ok() => bytes,
             Ok(_) | Err(_) => {
                 let rebuilt = producers_at(log, end).await?.snapshot();
-                // Recovery needs it once this segment has left the disk.
+                // Recovery needs the snapshot once this segment has left the disk.
                 let name = names::segment_file(end, FileKind::Snapshot);
                 write_file(&log.path(), &name, rebuilt.clone()).await?;
                 rebuilt
@@ -149,8 +151,8 @@ impl Log {
         })
     }
 
-    /// Gives up the segments below `base`, whose copies the caller has just seen. The next tick removes their files. Does nothing
-    /// while the log is being truncated or moved.
+    /// Drops the local segments below `base`, whose remote copies the caller has just seen. The
+    /// next tick removes their files. Does nothing while the log is being truncated or moved.
     pub async fn advance_local_start(&self, base: Offset) -> Result<(), StorageError> {
         let log = &self.0;
         let Some(_retention) = log.tasks.try_begin(Activity::Retention) else { return Ok(()) };
@@ -163,14 +165,14 @@ impl Log {
         Ok(())
     }
 
-    /// A file that only saves calls to the store, if it can be read.
+    /// Reads a hint file, which only saves calls to the remote store. `None` if it cannot be read.
     pub async fn read_hint(&self, name: &str) -> Option<Vec<u8>> {
         let _reading = self.0.tasks.begin(Activity::Read).await;
         self.0.state.borrow().must_be_open().ok()?;
         fs::read(&self.path().join(name)).await.ok()
     }
 
-    /// Replaces such a file.
+    /// Replaces a hint file.
     pub async fn write_hint(&self, name: &str, bytes: Vec<u8>) -> Result<(), StorageError> {
         let _storing = self.0.tasks.begin(Activity::Tombstones).await;
         self.0.state.borrow().must_be_open()?;
@@ -227,7 +229,7 @@ impl SegmentReader {
         let drive = log.log_dir().drive();
         let skip = position as usize % PAGE_BYTES;
         let page = position - skip as u64;
-        // A page more has the next header, which tells how much the next read needs.
+        // One more page includes the next header, which gives the size of the next read.
         let len = (skip + self.needed_bytes + PAGE_BYTES).max(drive.step_bytes());
         let len = len.min((self.scanner.file_bytes() - page) as usize);
         let file = log.shard.file(log, self.base, false).await?;
@@ -270,7 +272,8 @@ impl OpenLogState {
     }
 }
 
-/// The size of a sealed segment without the zeros that an interrupted recovery may have left behind its last offset.
+/// The size of a sealed segment without the zeros that an interrupted recovery may have left after
+/// its last offset.
 async fn batch_bytes(
     log: &OpenLog,
     segment: &Segment,
@@ -294,7 +297,7 @@ pub(crate) async fn store_remote_part(log: &OpenLog, base: Offset) -> Result<(),
     let _storing = log.tasks.begin(Activity::Tombstones).await;
     write_remote_part(log, base).await?;
     if base > log.state.borrow().decided_end() {
-        // A truncation has come meanwhile, and counts on the old local start.
+        // A truncation has begun meanwhile, and relies on the old local start.
         return write_remote_part(log, Offset::ZERO)
             .await
             .inspect_err(|error| log.go_offline(error));
@@ -309,7 +312,7 @@ fn write_remote_part(log: &OpenLog, base: Offset) -> Boxed<'_, Result<(), Storag
             let state = log.state.borrow();
             state.must_be_open()?;
             let core = &state.core;
-            // The end is the base of a segment, also if the log starts inside of that.
+            // The end is the base offset of a segment, even if the log starts inside that segment.
             let end = core.locate(core.local_start()).base.max(base);
             RemotePart::new(core.start(), end, core.epochs.clone())
         };
@@ -346,7 +349,7 @@ pub(crate) async fn load_remote_part(
     {
         return Ok(Some(RemotePart { start: part.log_start(stored_start, first), ..part }));
     }
-    // No segment continues it: a crash came while the log was started anew.
+    // No segment continues the remote part. A crash came while the log was being reset.
     remove(path, &[names::TIERED.to_owned()]).await?;
     Ok(None)
 }

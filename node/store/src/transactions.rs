@@ -68,8 +68,9 @@ impl Log {
         self.0.state.borrow().core.producers.first_open_seen()
     }
 
-    /// The aborted transactions that begin before the end of `range`, and have their markers from its start on. The start must be
-    /// local. For remote records, it is above the end.
+    /// The aborted transactions that begin before the end of `range`, and have their markers at or
+    /// after its start. The start must be a local offset. For remote records, the start is above
+    /// the end.
     pub async fn aborted(
         &self,
         range: Range<Offset>,
@@ -105,7 +106,7 @@ impl Log {
             let sealing = log.state.borrow().sealing.get(&segment.base).cloned();
             let is_complete = match sealing {
                 Some(sealed) => sealed.aborted.collect(range, &mut found),
-                // Boxed, or the future of every fetch would have room for it.
+                // The future is boxed. Otherwise it would enlarge the future of every fetch.
                 None => Box::pin(self.collect_stored(segment, range, &mut found)).await?,
             };
             if is_complete {
@@ -169,7 +170,7 @@ impl Log {
         Ok(is_complete)
     }
 
-    /// Retention may have taken a segment, and its index, since its records were read.
+    /// Retention may have removed a segment, and its index, since its records were read.
     fn must_have(&self, offset: Offset) -> Result<(), ReadError> {
         self.0.state.borrow().must_have(offset)
     }

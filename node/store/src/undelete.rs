@@ -1,11 +1,13 @@
-//! The logs of deleted topics that are kept for an undelete, and how they come back.
+//! Keeps the logs of deleted topics for an undelete, and restores them.
 //!
 //! A kept log is a directory `<topic>-<partition>.<topic id>-delete` with the file `flowstone-kept`. Apache Kafka and older
 //! releases remove a directory of such a name at their start.
 //!
 //! Invariants:
-//! - The segments of a kept log are flushed, so the journal is not needed for it. It comes back as after a crash.
-//! - Its offsets are always on stable storage: in the checkpoints while the directory has the partition's name, else in the file.
+//! - The segments of a kept log are flushed, so the journal is not needed for it. A restored log is
+//!   recovered as after a crash.
+//! - A kept log's offsets are always on stable storage. They are in the checkpoints while the
+//!   directory has the partition's name, and otherwise in `flowstone-kept`.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -34,7 +36,8 @@ type OfTopic = BTreeMap<i32, (PathBuf, KeptLog)>;
 pub(crate) struct KeptLogs(Mutex<BTreeMap<Uuid, OfTopic>>);
 
 impl KeptLogs {
-    /// Notes a directory that waits for its removal, if it is a kept log. Returns whether it is.
+    /// Registers a directory that is marked for removal, if it is a kept log. Returns whether it is
+    /// one.
     pub async fn find(&self, path: &Path, name: &str) -> Result<bool, StorageError> {
         let Some(id) = names::parse_kept_dir(name) else { return Ok(false) };
         let file = path.join(names::KEPT);
@@ -69,7 +72,7 @@ impl KeptLogs {
     }
 }
 
-/// How many bytes a volume lacks to have `free_percent` of its size free.
+/// How many more free bytes a volume needs to have `free_percent` of its size free.
 pub fn missing_bytes(space: &Space, free_percent: i32) -> u64 {
     (space.total / 100 * u64::from(free_percent.unsigned_abs())).saturating_sub(space.usable)
 }
@@ -93,7 +96,7 @@ impl LogDir {
         Ok(segment_bytes(&path).await? == Some(kept.bytes))
     }
 
-    /// Removes a kept log. After a failure, the next start finds what is left.
+    /// Removes a kept log. After a failure, the next start finds the remaining files.
     pub async fn remove_kept(&self, id: PartitionId) -> Result<(), StorageError> {
         let Some(path) = self.kept().take(id) else { return Ok(()) };
         match fs::remove_dir_in_steps(&path, self.deletion_pause()).await {
@@ -142,7 +145,7 @@ impl LogDir {
         let file = path.join(names::KEPT);
         let written = fs::write_atomic(&file, kept.encode().into_bytes()).await;
         written.map_err(StorageError::io(Action::Write, &file))?;
-        self.remove_kept(id).await?; // It is of an earlier deletion.
+        self.remove_kept(id).await?; // Remove the kept log of an earlier deletion.
         let to = self.path().join(names::kept_dir(topic, id));
         self.rename(&path, &to).await?;
         self.forget(topic, id.index);
@@ -151,8 +154,9 @@ impl LogDir {
     }
 }
 
-/// Flushes what counted as replicated. Returns whether the log can be kept, with `free_percent` of its volume free.
-/// It is flushed in any case: if the node ends before the directory is renamed, the next start keeps the log.
+/// Flushes the records that counted as replicated. Returns whether the log can be kept, with
+/// `free_percent` of its volume free. The log is flushed in any case, because the next start keeps
+/// it if the node stops before the directory is renamed.
 pub(crate) async fn prepare_to_keep(log: &Rc<OpenLog>, free_percent: i32) -> bool {
     let is_online = |state: &OpenLogState| state.writer.is_online();
     log.until(|state| !log.is_suspended() || !is_online(state)).await;
@@ -176,12 +180,13 @@ pub(crate) async fn keep(log: &OpenLog) -> bool {
         return false;
     }
     log.disk().checkpoint_due.set(true);
-    log.committer().journal.segments_removed(); // Its copies must not outlast the kept log.
+    log.committer().journal.segments_removed(); // Journaled copies must not outlast the log.
     true
 }
 
 impl Shard {
-    /// The log directory whose kept log of this partition comes back. Other kept logs of the partition are removed.
+    /// The log directory whose kept log of this partition is restored. Other kept logs of the
+    /// partition are removed.
     pub async fn choose_kept(&self, spec: &LogSpec) -> Result<Option<usize>, StorageError> {
         let dirs = &self.config.dirs;
         let topic = &*spec.topic;
@@ -192,11 +197,11 @@ impl Shard {
         if keeping.is_empty() {
             return Ok(None);
         }
-        // A log was begun anew while the directory with the kept one was offline.
+        // Check whether a new log was created while the directory with the kept log was offline.
         let mut is_outdated = false;
         for at in (0..dirs.len()).filter(|at| dirs[*at].holds(topic, id.index)) {
             let owner = home::owner(&self.home(at, topic, id), id.topic).await?;
-            is_outdated |= matches!(owner, Owner::This | Owner::Bent(_));
+            is_outdated |= matches!(owner, Owner::This | Owner::DamagedId(_));
         }
         keeping.sort_by_key(|at| Some(dirs[*at].directory_id()) != spec.whereabouts.directory());
         let mut chosen = None;
@@ -210,7 +215,8 @@ impl Shard {
         Ok(chosen)
     }
 
-    /// Gives a kept log its name and its offsets again, if there is one. Returns whether there is. The caller has claimed the name.
+    /// Restores the name and the offsets of a kept log, if there is one. Returns whether there was
+    /// one. The caller has claimed the name.
     pub async fn bring_back(
         &self,
         at: usize,

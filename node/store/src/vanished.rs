@@ -1,9 +1,11 @@
-//! The oldest segments of a replica, if all their files have vanished.
+//! Detects that all files of a replica's oldest segments have vanished.
 //!
-//! Followers adopt the log start of their leader. So a replica that began at its next segment would delete the intact copies too.
-//! Retention stores a log start before it removes files. A first segment behind the stored start therefore shows a loss.
+//! Followers adopt the log start of their leader. So a leader that simply started at its next
+//! segment would delete the intact copies too. Retention stores a log start before it removes
+//! files. A first segment after the stored start therefore shows a loss.
 //!
-//! A time index then takes the place of the lost files, and `shortened.rs` and `repair.rs` treat it as any missing segment.
+//! A time index then stands in for the lost files, and `shortened.rs` and `repair.rs` treat the
+//! loss like any missing segment.
 
 use flowstone_log::names::{self, Named, classify, segment_file};
 use flowstone_log::repair::IndexedEnd;
@@ -18,13 +20,14 @@ use crate::log::Log;
 use crate::repair::Sources;
 use crate::shortened::indexed_end;
 
-/// Writes the time index, if the `files` of a log begin behind its stored `start`. Returns whether it has.
+/// Writes that time index, if the `files` of a log begin after its stored `start`. Returns whether
+/// the index was written.
 pub(crate) async fn mark(
     path: &Path,
     files: &[recovery::Found],
     start: Offset,
 ) -> Result<bool, StorageError> {
-    let Some((first, next)) = first_behind(files, start) else { return Ok(false) };
+    let Some((first, next)) = first_after_start(files, start) else { return Ok(false) };
     warn!(log = %path.display(), %start, first_segment = %first, "the oldest segments are missing: their records are copied from another replica");
     let times = IndexedEnd::of_vanished(start, next.modified);
     write_file(path, &segment_file(start, FileKind::TimeIndex), times).await?;
@@ -32,7 +35,10 @@ pub(crate) async fn mark(
 }
 
 /// The offset of the first segment, and the first file with batches, if a segment from `start` on has vanished.
-fn first_behind(files: &[recovery::Found], start: Offset) -> Option<(Offset, &recovery::Found)> {
+fn first_after_start(
+    files: &[recovery::Found],
+    start: Offset,
+) -> Option<(Offset, &recovery::Found)> {
     let segments = files.iter().filter_map(|file| match classify(&file.name) {
         Named::Segment(base, kind) if kind != FileKind::Snapshot => Some((base, kind, file)),
         Named::Segment(..) | Named::Leftover | Named::Swap | Named::Other => None,
@@ -52,7 +58,8 @@ fn first_behind(files: &[recovery::Found], start: Offset) -> Option<(Offset, &re
 }
 
 impl Log {
-    /// Raises the log start behind those records of the vanished segment at `base` that no replica has any more.
+    /// Raises the log start offset past the records of the vanished segment at `base` that no
+    /// replica has any more.
     pub(crate) async fn skip_vanished(&self, base: Offset, end: Offset, sources: &impl Sources) {
         let start = self.log_start();
         let is_first = (base..end).contains(&start);
@@ -61,7 +68,8 @@ impl Log {
         {
             return;
         }
-        // Each replica lacks a prefix. All lack the offsets below `lacked`, and one has `kept`.
+        // Each replica lacks a prefix. All replicas lack the offsets below `lacked`, and one
+        // replica has `kept`.
         let (mut lacked, mut kept) = (start, end);
         while lacked < kept {
             let middle = lacked.plus((kept.0 - lacked.0) / 2);
@@ -91,7 +99,7 @@ mod tests {
                 modified: Timestamp(1),
             };
             let files: Vec<_> = names.iter().map(file).collect();
-            first_behind(&files, Offset(start)).map(|(first, _)| first.0)
+            first_after_start(&files, Offset(start)).map(|(first, _)| first.0)
         };
         assert_eq!(first(0, &[(0, "snapshot", 9), (10, "log", 9)]), Some(10));
         assert_eq!(first(10, &[(10, "log", 9)]), None);

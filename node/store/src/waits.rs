@@ -1,4 +1,5 @@
-//! What the writes of a log have waited for, so that a slow request can name it.
+//! Records what the writes of a log have waited for, so that the report of a slow request can name
+//! the cause.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::store::Store;
 #[derive(Clone, Copy, Default)]
 pub(crate) struct LastRoll {
     began: Instant,
-    /// [`Instant::NEVER`] while they wait.
+    /// [`Instant::NEVER`] while the batches wait.
     ended: Instant,
     /// Whether the log had no segment before.
     is_first: bool,
@@ -44,7 +45,7 @@ impl Drop for Rolling<'_> {
 }
 
 impl Log {
-    /// For how much of this time its batches waited for its newest segment.
+    /// How long the log's batches waited for its newest segment between `from` and `to`.
     pub fn rolled_between(&self, from: Instant, to: Instant) -> Duration {
         let LastRoll { began, ended, .. } = self.0.state.borrow().group.last_roll;
         ended.min(to).since(began.max(from))
@@ -55,7 +56,7 @@ impl Log {
         self.0.state.borrow().group.last_roll.is_first
     }
 
-    /// The index of its log directory, for [`Store::dir`] on any shard.
+    /// The index of the log's log directory, for [`Store::dir`] on any shard.
     #[inline]
     pub fn dir_index(&self) -> usize {
         self.0.dir()

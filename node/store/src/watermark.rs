@@ -1,6 +1,7 @@
-//! The high watermark, as far as storage has to know it: nothing above it is deleted, and the next start finds it.
+//! The high watermark in storage. Nothing above it is deleted, and it is stored for the next start.
 //!
-//! Separate because `node/rules/partition` decides it. Where nobody tells it, everything durable counts as committed.
+//! This module is separate because `node/rules/partition` decides the high watermark. If the log's
+//! owner sets none, all durable records count as committed.
 
 use flowstone_types::Offset;
 
@@ -19,26 +20,28 @@ impl Log {
         state.core.committed(to.min(stored));
     }
 
-    /// Has the high watermark stored within `replica.high.watermark.checkpoint.interval.ms`. A partition without other replicas
-    /// does not need this: its high watermark is the end of its log after each start.
+    /// Requests a checkpoint of the high watermark within
+    /// `replica.high.watermark.checkpoint.interval.ms`. A partition without other replicas does not
+    /// need this, because its high watermark is the end of its log after each start.
     pub fn store_high_watermark_soon(&self) {
         self.0.disk().has_new_high_watermarks.set(true);
     }
 
-    /// What `replication-offset-checkpoint` said when the log was opened, within the log's bounds of that time, and not below
-    /// what was compacted.
+    /// The value in `replication-offset-checkpoint` when the log was opened. It is limited to the
+    /// log's offsets at that time, and is not below the compacted records.
     pub fn stored_high_watermark(&self) -> Offset {
         self.0.stored_high_watermark
     }
 }
 
 impl OpenLogState {
-    /// What the next start is told: what is committed or, where nobody tells that, durable.
+    /// The high watermark for the checkpoint. It is the durable end if the log's owner has set no
+    /// high watermark.
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark.unwrap_or(self.writer.ends().durable())
     }
 
-    /// Everything below may be deleted, as far as this node knows: it is durable and committed.
+    /// Everything below this offset is durable and committed, so this node may delete it.
     pub fn committed(&self) -> Offset {
         let durable = self.writer.ends().durable();
         self.high_watermark.map_or(durable, |committed| committed.min(durable))

@@ -49,7 +49,7 @@ impl OpenLog {
         self.write().await
     }
 
-    /// Writes the runs that are built now. Later ones gather until they fill a large write.
+    /// Writes the runs that are built now. Later runs accumulate until they fill a large write.
     async fn write_built(&self, kind: WriteKind) -> Result<(), StorageError> {
         assert!(self.tasks.has(Activity::Write), "a log has one write at a time");
         let end = self.state.borrow().writer.cursor().built;

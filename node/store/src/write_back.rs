@@ -33,7 +33,7 @@ pub struct WriteBack {
     ahead_bytes: Cell<u64>,
 }
 
-/// In which queues of [`WriteBack`] a log is.
+/// Which queues of [`WriteBack`] have a log.
 #[derive(Default)]
 pub struct WriteBackQueues {
     journaled: bool,

@@ -1,7 +1,9 @@
-//! What the passes of all shards share: how many run at once, their memory, and their bandwidth.
+//! The limits that the compaction passes of all shards share: how many run at once, their memory,
+//! and their bandwidth.
 //!
-//! The limits are those of the node, because a key map is worth more the larger it is: divided among the shards, the memory
-//! would need many more passes. The mutex is held for a few instructions, never across an await.
+//! The limits apply to the whole node, because a larger key map needs fewer passes. Dividing the
+//! memory among the shards would need many more passes. The mutex is held for a few instructions,
+//! never across an await.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,7 +14,8 @@ use flowstone_types::Instant;
 
 use crate::dir::lock;
 
-/// A pass that waits for its turn looks again after a tenth of the time so far, within these limits.
+/// A pass that waits for its turn checks again after a tenth of the time that it has waited, within
+/// these limits.
 const LOOK_AGAIN_MIN: Duration = Duration::from_millis(2);
 const LOOK_AGAIN_MAX: Duration = Duration::from_secs(1);
 
@@ -25,9 +28,9 @@ pub struct CleanerSettings {
     pub map_bytes: usize,
     /// `log.cleaner.io.buffer.load.factor`: how full a key map may get.
     pub load_factor: f64,
-    /// `log.cleaner.io.max.bytes.per.second`: what all passes may read and write.
+    /// `log.cleaner.io.max.bytes.per.second`: how much all passes together may read and write.
     pub bytes_per_second: f64,
-    /// `log.cleaner.backoff.ms`: the time between two looks at the logs.
+    /// `log.cleaner.backoff.ms`: the time between two checks of the logs.
     pub backoff: Duration,
 }
 
@@ -49,7 +52,7 @@ impl Default for CleanerSettings {
 pub struct CleanerStats {
     /// Passes that were completed.
     pub passes: u64,
-    /// Passes that gave way to a truncation, a move or another change of their log.
+    /// Passes that were abandoned for a truncation, a move or another change of their log.
     pub abandoned: u64,
     /// Bytes of segments that were read.
     pub read_bytes: u64,
@@ -57,7 +60,7 @@ pub struct CleanerStats {
     pub written_bytes: u64,
     /// How long the last pass took.
     pub last_duration: Duration,
-    /// The share of its memory that the keys of the last pass took.
+    /// The fraction of the key map's memory that the last pass used.
     pub last_utilization: f64,
 }
 
@@ -69,12 +72,13 @@ pub struct Cleaner(Arc<Mutex<SharedCleaner>>);
 struct SharedCleaner {
     settings: CleanerSettings,
     stats: CleanerStats,
-    /// The passes that run, then those that wait. Each shard has at most one for each log directory.
+    /// The running passes, followed by the waiting passes. Each shard has at most one pass for each
+    /// log directory.
     queue: VecDeque<u64>,
     next_ticket: u64,
-    /// When the bytes so far are within the bandwidth limit.
+    /// The time at which the bytes counted so far are within the bandwidth limit.
     paid_at: Instant,
-    /// All logs were told the ISRs that the controller had committed at this time.
+    /// All logs know the ISRs that the controller had committed at this time.
     metadata_as_of: Instant,
 }
 
@@ -91,7 +95,7 @@ impl Drop for PassPermit {
 }
 
 impl Cleaner {
-    /// Puts other settings in force. Passes that run keep their key maps.
+    /// Applies new settings. Running passes keep their key maps.
     pub fn reconfigure(&self, settings: CleanerSettings) {
         let mut shared = self.lock();
         if shared.settings != settings {
@@ -100,7 +104,7 @@ impl Cleaner {
         }
     }
 
-    /// The settings in force.
+    /// The current settings.
     pub fn settings(&self) -> CleanerSettings {
         self.lock().settings
     }
@@ -116,7 +120,8 @@ impl Cleaner {
         self.lock().stats
     }
 
-    /// Tells that [`crate::Log::set_fully_replicated`] has been called for all metadata that was committed before `time`.
+    /// Notes that [`crate::Log::set_fully_replicated`] has been called for all metadata that was
+    /// committed before `time`.
     pub fn set_metadata_as_of(&self, time: Instant) {
         self.lock().metadata_as_of = time;
     }
@@ -125,7 +130,7 @@ impl Cleaner {
         self.lock().metadata_as_of
     }
 
-    /// Waits for the passes that asked earlier. `None` once `is_wanted` says no.
+    /// Waits for the passes that asked earlier. Returns `None` once `is_wanted` returns false.
     pub(super) async fn permit(&self, is_wanted: impl Fn() -> bool) -> Option<PassPermit> {
         let ticket = {
             let mut shared = self.lock();

@@ -1,10 +1,13 @@
-//! Below which offset tombstones and markers may be removed: every replica has them.
+//! Finds the offset below which every replica has the tombstones and markers, so that they may be
+//! removed.
 //!
-//! A replica that missed one would keep a deleted key, or never end a transaction. A full ISR alone does not rule that out,
-//! because this broker's metadata may be outdated: a follower gets the high watermark from a leader that has shrunk the ISR since.
+//! A replica that missed a tombstone or a marker would keep a deleted key, or never end a
+//! transaction. A full ISR alone does not rule that out, because this broker's metadata may be
+//! outdated: a follower may get the high watermark from a leader that has shrunk the ISR since.
 //!
-//! Invariant: an offset counts only if the ISR is full in metadata that was current after the log was compacted up to that
-//! offset. All replicas had the committed records then, and a replica that copies this log later gets no replaced ones.
+//! Invariant: an offset counts only if the ISR is full in metadata that was current after the log
+//! was compacted up to that offset. All replicas had the committed records then, and a replica that
+//! copies this log later gets no replaced records.
 
 use flowstone_types::{Instant, Offset};
 
@@ -15,7 +18,8 @@ pub(super) struct Expiry {
     pub is_fully_replicated: bool,
     /// Every replica has the records below this offset.
     confirmed: Offset,
-    /// A first dirty offset that waits for metadata, and when the log had it. It is not raised, so a busy log gets an answer too.
+    /// A first dirty offset that waits for current metadata, and the time when the log reached it.
+    /// The offset is not raised while it waits, so it gets confirmed in a busy log too.
     waiting: Option<(Offset, Instant)>,
 }
 
@@ -37,7 +41,7 @@ impl Expiry {
         }
     }
 
-    /// Notes that the log loses its records from `to` on.
+    /// Notes that the log is truncated to `to`.
     pub fn truncate(&mut self, to: Offset) {
         self.confirmed = self.confirmed.min(to);
         self.waiting.take_if(|(offset, _)| *offset > to);

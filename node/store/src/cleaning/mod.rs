@@ -1,12 +1,14 @@
 //! Log compaction: performs what `flowstone_log::compaction` decides.
 //!
-//! Each shard looks at the compacted logs of each log directory now and then, and gives those that are due a pass
-//! (`pass.rs`). A pass writes cleaned segments (`output.rs`) and puts them in place (`swap.rs`). The [`Cleaner`] limits the
-//! passes of all shards (`cleaner.rs`). `expiry.rs` says which tombstones the other replicas no longer need.
+//! Each shard checks the compacted logs of each log directory periodically, and runs a pass over
+//! each log that is due (`pass.rs`). A pass writes cleaned segments (`output.rs`) and puts them in
+//! place (`swap.rs`). The [`Cleaner`] limits the passes of all shards (`cleaner.rs`). `expiry.rs`
+//! says which tombstones the other replicas no longer need.
 //!
 //! Invariants:
 //! - A pass reads only segments that are stored, committed and below the last stable offset.
-//! - Everything else goes before a pass. A truncation, a move or a shutdown makes it give up. It skips what retention deletes.
+//! - All other work has priority over a pass. A truncation, a move or a shutdown aborts the pass. A
+//!   pass skips the segments that retention deletes.
 //! - A pass that fails or gives up leaves each group of segments either as it was or cleaned.
 
 mod cleaner;
@@ -41,20 +43,21 @@ pub(crate) use pass::Pass;
 pub(crate) use swap::finish_swaps;
 pub(crate) use tombstones::Tombstones;
 
-/// How long until a log that cannot be compacted is tried again.
+/// The pause before the next attempt for a log that cannot be compacted.
 const UNCLEANABLE_RETRY: Duration = Duration::from_mins(10);
-/// How long until a pass that found no space or no file descriptor is tried again.
+/// The pause before the next attempt after a pass ran out of space or file descriptors.
 const EXHAUSTED_RETRY: Duration = Duration::from_mins(1);
-/// The logs are not compared more often than this while passes are due.
+/// While passes are due, the logs are ranked again at most this often.
 const ROUND_MIN: Duration = Duration::from_secs(1);
 
-/// What one log knows of its compaction.
+/// The compaction state of one log.
 #[derive(Default)]
 pub(crate) struct Cleaning {
     checkpoint: Checkpoint,
     /// The first dirty offset in the checkpoint file is not above this one.
     stored: Offset,
-    /// How far the passes that have swapped a segment have read. Those that did not end are not in the checkpoint.
+    /// How far the passes that have swapped a segment have read. This includes unfinished passes,
+    /// which are not in the checkpoint.
     swapped_below: Offset,
     /// The latest pass or repair relies on all records below this offset. `None` once a truncation has removed some.
     pass_below: Option<Offset>,
@@ -64,24 +67,24 @@ pub(crate) struct Cleaning {
     /// The base offset of the first dirty segment, and the time of its first record.
     oldest_dirty: Option<(Offset, Timestamp)>,
     not_before: Instant,
-    /// Its last pass failed on its files.
+    /// Whether the log's last pass failed because of the log's files.
     is_uncleanable: bool,
 }
 
 impl Cleaning {
-    /// Of a log that was opened with this checkpoint.
+    /// The state of a log that was opened with this checkpoint.
     pub fn new(checkpoint: Checkpoint, tombstones: Tombstones) -> Self {
         Self { stored: checkpoint.first_dirty, checkpoint, tombstones, ..Self::default() }
     }
 
-    /// Notes that the log is about to lose its records from `to` on.
+    /// Notes that the log is about to be truncated to `to`.
     pub fn truncate(&mut self, to: Offset) {
         self.pass_below = self.pass_below.filter(|below| *below <= to);
         self.swapped_below = self.swapped_below.min(to);
         self.dirty_from(to);
     }
 
-    /// Has the whole log compacted again.
+    /// Marks the whole log as dirty, so that it is compacted again.
     pub fn start_over(&mut self) {
         self.swapped_below = self.swapped_below.max(self.checkpoint.first_dirty);
         self.dirty_from(Offset::ZERO);
@@ -93,7 +96,7 @@ impl Cleaning {
         self.oldest_dirty = None;
     }
 
-    /// Notes that a repair begins. Any truncation ends it.
+    /// Notes that a repair begins. Any truncation aborts the repair.
     pub const fn rely_on_all(&mut self) {
         self.pass_below = Some(Offset(i64::MAX));
     }
@@ -103,7 +106,7 @@ impl Cleaning {
         self.pass_below.is_some()
     }
 
-    /// Ends the pause after a pass that has failed, because a segment was repaired.
+    /// Ends the pause that follows a failed pass. Call this after a segment was repaired.
     pub fn try_again(&mut self) {
         self.not_before = Instant::default();
         self.is_uncleanable = false;
@@ -115,7 +118,8 @@ impl Cleaning {
     }
 }
 
-/// Reads the checkpoint of the log at `path`, whose file exists. One that does not fit the log is removed.
+/// Reads the checkpoint of the log at `path`, whose file exists. A checkpoint that does not fit the
+/// log is removed.
 pub(crate) async fn load_checkpoint(
     path: &Path,
     epochs: &Epochs,
@@ -156,7 +160,7 @@ impl From<ReadError> for Stop {
     }
 }
 
-/// The time that retention uses, while it goes on.
+/// A clock that starts at the time that retention uses, and then advances with the monotonic clock.
 #[derive(Clone, Copy)]
 struct Clock {
     time: Timestamp,
@@ -181,7 +185,8 @@ pub struct CleaningUsage {
     pub dirty_ratio_max: f64,
     /// The longest time that a dirty record is past `max.compaction.lag.ms`.
     pub delay_ms_max: i64,
-    /// For each log whose last pass failed on its files: its log directory, and its dirty bytes.
+    /// For each log whose last pass failed because of its files: its log directory, and its dirty
+    /// bytes.
     pub uncleanable: Vec<(PathBuf, u64)>,
     /// Logs that keep tombstones or markers past their delete horizon, because a replica is not known to be in sync.
     pub held_back: usize,
@@ -198,20 +203,22 @@ impl Drop for CompactionPause {
 }
 
 impl Log {
-    /// For a reader that must see one state of the whole log, as a coordinator that loads it.
+    /// Pauses compaction for a reader that must see one consistent state of the whole log, such as
+    /// a coordinator that loads it.
     #[must_use]
     pub fn pause_compaction(&self) -> CompactionPause {
         self.0.state.borrow_mut().cleaning.pauses += 1;
         CompactionPause(self.clone())
     }
 
-    /// Tells whether all replicas of the partition are in sync. Until they are, tombstones and markers stay. They also wait for
-    /// [`Cleaner::set_metadata_as_of`].
+    /// Sets whether all replicas of the partition are in sync. Until they are, tombstones and
+    /// markers stay. They also wait for [`Cleaner::set_metadata_as_of`].
     pub fn set_fully_replicated(&self, is_fully_replicated: bool) {
         self.0.state.borrow_mut().cleaning.expiry.is_fully_replicated = is_fully_replicated;
     }
 
-    /// Records below this offset may have replaced older ones. A truncation below it leaves a log that lacks those.
+    /// Records below this offset may have replaced older ones. A truncation below this offset
+    /// leaves a log that lacks those older records.
     pub fn compacted_below(&self) -> Offset {
         let cleaning = &self.0.state.borrow().cleaning;
         cleaning.checkpoint.first_dirty.max(cleaning.swapped_below)
@@ -224,7 +231,8 @@ impl Log {
 }
 
 impl Store {
-    /// Gives all compacted logs the passes that are due at `time`. Only logs that were told their high watermark are compacted.
+    /// Runs all passes that are due at `time`. A log is compacted only after its high watermark was
+    /// set.
     pub async fn clean(&self, time: Timestamp) {
         let clock = Clock { time, at: now() };
         for at in 0..self.shard().disks.len() {
@@ -233,7 +241,8 @@ impl Store {
         }
     }
 
-    /// Begins the same for one log directory, unless it is under way or `log.cleaner.backoff.ms` has not passed.
+    /// Starts the due passes of one log directory in the background, unless they are running or
+    /// `log.cleaner.backoff.ms` has not passed.
     pub(crate) fn begin_cleaning(&self, at: usize, time: Timestamp) {
         let disk = &self.shard().disks[at];
         let cleaner = &self.shard().config.cleaner;
@@ -255,8 +264,10 @@ impl Store {
         });
     }
 
-    /// One round of passes. Logs of coordinators and logs with a deadline go first, then the dirtiest. The round ends after
-    /// `log.cleaner.backoff.ms` of the others, so that neither kind waits long. Returns whether work is left.
+    /// Runs one round of passes. Logs of coordinators and logs with `max.compaction.lag.ms` go
+    /// first. The other logs follow, the dirtiest first. The round ends once the other logs have
+    /// taken `log.cleaner.backoff.ms`, so that neither kind waits long. Returns whether work is
+    /// left.
     async fn clean_in(&self, at: usize, clock: Clock) -> bool {
         if self.shard().config.cleaner.settings().passes_max == 0 {
             return false;
@@ -279,7 +290,7 @@ impl Store {
             if !is_urgent && now().since(*since.get_or_insert_with(now)) > round {
                 return true;
             }
-            // A log that waits for its pass may have changed its shard.
+            // A log that waits for its pass may have moved to another shard.
             let Some(log) = log.upgrade() else { continue };
             match pass::run(&log, at, clock).await {
                 Ok(is_short) => has_more |= is_short,
@@ -289,7 +300,7 @@ impl Store {
         has_more
     }
 
-    /// How far its compacted logs are behind at `time`.
+    /// How far the store's compacted logs are behind at `time`.
     pub fn cleaning(&self, time: Timestamp) -> CleaningUsage {
         let mut usage = CleaningUsage::default();
         for log in self.shard().logs.borrow().values() {
@@ -337,7 +348,7 @@ impl OpenLogState {
     }
 }
 
-/// Its compaction configs, if it may be compacted now.
+/// The log's compaction configs, if the log may be compacted now.
 fn compaction(log: &OpenLog) -> Option<Compaction> {
     let state = log.state.borrow();
     let config = state.core.config().compaction?;
@@ -352,7 +363,8 @@ struct Due {
     config: Compaction,
     backlog: Backlog,
     expirable_below: Offset,
-    /// The dirty records are not due. The backlog has only the segments with expired tombstones or markers.
+    /// Whether the dirty records are not due. The backlog then has only the segments with expired
+    /// tombstones or markers.
     only_expires: bool,
 }
 
@@ -416,7 +428,8 @@ async fn prepare_cleaning(log: &Rc<OpenLog>, time: Timestamp) -> Result<(), Stop
     })
 }
 
-/// The time of a segment's first batch; that of its arrival if the batch has none, or a later one.
+/// The timestamp of a segment's first batch. The batch's arrival time is used instead if the
+/// timestamp is missing or later.
 async fn first_timestamp(log: &OpenLog, span: &Span) -> Result<Timestamp, StorageError> {
     let base = span.segment.base;
     let created = span.segment.created;

@@ -1,4 +1,4 @@
-//! Writes the files of one cleaned segment. They are no part of the log before their swap.
+//! Writes the files of one cleaned segment. They are not part of the log until their swap.
 
 use std::path::{Path, PathBuf};
 
@@ -27,13 +27,13 @@ pub(crate) struct Output<'a> {
     file: File,
     /// Bytes of one write: whole pages.
     step: usize,
-    /// Batches that wait for their write, and where in the file they begin.
+    /// The batches that wait for their write, and their position in the file.
     buffer: Buffer,
     position: u64,
 }
 
 impl<'a> Output<'a> {
-    /// Creates the file of the batches, for a group of `bytes`.
+    /// Creates the `.log.cleaned` file for a group of `bytes`.
     pub async fn create(pass: &'a Pass<'a>, base: Offset, bytes: u64) -> Result<Self, Stop> {
         let path = pass.log.path().join(cleaned_file(base, FileKind::Log));
         let direct = pass.log.shard.config.direct_io;
@@ -71,8 +71,8 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
-    /// Puts the segment and its indexes on stable storage. Only the batches are still named `*.cleaned` then: their rename
-    /// decides the swap.
+    /// Puts the segment and its indexes on stable storage. Afterwards, only the `.log` file is
+    /// still named `*.cleaned`. Renaming that file commits the swap.
     pub async fn finish(mut self, cleaned: Active, modified: Timestamp) -> Result<Segment, Stop> {
         if !self.buffer.is_empty() {
             self.write_buffer().await?;
@@ -98,7 +98,8 @@ impl<'a> Output<'a> {
             written.map_err(StorageError::io(Action::Write, &path))?;
             file.sync().await.map_err(StorageError::io(Action::Flush, &path))?;
         }
-        // Without the name of the batches, a start would take the renamed indexes for a swap that counts.
+        // The name `*.log.cleaned` must be durable first. Without it, startup would treat the
+        // renamed indexes as a committed swap.
         flush_names(&dir).await?;
         for kind in kinds {
             rename(&dir, &cleaned_file(base, kind), &swap_file(base, kind)).await?;
@@ -113,7 +114,7 @@ async fn create(path: &Path, direct: bool) -> Result<File, StorageError> {
     File::open(path, options).await.map_err(StorageError::io(Action::Open, path))
 }
 
-/// Removes the files of cleaned segments that were given up, from the partition at `path`.
+/// Removes the files of abandoned cleaned segments from the partition at `path`.
 pub(crate) async fn discard(path: &Path) -> Result<(), StorageError> {
     let entries = fs::read_dir(path).await.map_err(StorageError::io(Action::List, path))?;
     let Unfinished { abandoned, cleaned, .. } = unfinished(&entries);

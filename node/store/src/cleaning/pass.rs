@@ -1,6 +1,7 @@
 //! One pass over one log: maps the dirty keys, then cleans and swaps one group of segments after the other.
 //!
-//! The shard only moves windows of bytes. Checksums, hashes and compression are computed beside it, one window at a time.
+//! The shard only moves windows of bytes. Checksums, hashes and compression are computed on another
+//! thread, one window at a time.
 
 use std::io::ErrorKind;
 use std::rc::Rc;
@@ -30,11 +31,11 @@ use crate::tasks::Guard;
 pub(crate) struct Pass<'a> {
     pub log: &'a Rc<OpenLog>,
     clock: Clock,
-    /// What its task runs: a pass, or a repair that swaps segments.
+    /// The activity of the task: a compaction pass, or a repair that swaps segments.
     activity: Activity,
 }
 
-/// A stage of the pass. Another thread has it while it takes a window.
+/// A stage of the pass. It is lent to another thread while that thread processes a window.
 struct Lent<S>(Option<Box<S>>);
 
 impl<S> Lent<S> {
@@ -43,8 +44,8 @@ impl<S> Lent<S> {
     }
 }
 
-/// Gives a log of the log directory `at` a pass, if that is still due when its turn comes. Returns whether the key map was too
-/// small for the dirty records.
+/// Runs a pass over a log of the log directory `at`, if the pass is still due when its turn comes.
+/// Returns whether the key map was too small for the dirty records.
 pub(super) async fn run(log: &Rc<OpenLog>, at: usize, clock: Clock) -> Result<bool, Stop> {
     let is_wanted = || compaction(log).is_some() && log.dir() == at;
     let _permit = log.shard.config.cleaner.permit(is_wanted).await.ok_or(Stop::Outdated)?;
@@ -56,7 +57,7 @@ pub(super) async fn run(log: &Rc<OpenLog>, at: usize, clock: Clock) -> Result<bo
         Ok(is_short) => Ok(is_short),
         Err(Stop::Storage(error)) if error.is_failed_write() => Err(Stop::Storage(error)),
         Err(stop) => {
-            // Files that changed under the pass are not damaged.
+            // An error from files that changed during the pass does not mean damage.
             let stop = pass.check().err().unwrap_or(stop);
             if matches!(stop, Stop::Outdated) {
                 log.shard.config.cleaner.abandoned();
@@ -75,7 +76,7 @@ pub(super) async fn run(log: &Rc<OpenLog>, at: usize, clock: Clock) -> Result<bo
 /// Notes that a pass begins. Returns the rules and the checkpoint, as they are now.
 fn begin(log: &OpenLog, due: &Due) -> (Rules, Checkpoint) {
     let mut state = log.state.borrow_mut();
-    // The markers that decide its records are below the high watermark.
+    // The markers that decide the pass's records are below the high watermark.
     state.cleaning.pass_below = Some(state.high_watermark());
     let rules = Rules {
         delete_retention_ms: due.config.delete_retention_ms,
@@ -88,7 +89,7 @@ fn begin(log: &OpenLog, due: &Due) -> (Rules, Checkpoint) {
 }
 
 impl<'a> Pass<'a> {
-    /// For a repair that is running.
+    /// A pass for a running repair.
     pub fn of_repair(log: &'a Rc<OpenLog>) -> Self {
         Self { log, clock: Clock { time: wall_clock(), at: now() }, activity: Activity::Repair }
     }
@@ -105,7 +106,7 @@ impl<'a> Pass<'a> {
             cleanable <= log.state.borrow().writer.cursor().segment,
             "a pass reads only sealed segments"
         );
-        // A `*.cleaned` file of an earlier pass would make a start abandon the swaps of this one.
+        // A `*.cleaned` file of an earlier pass would make startup abandon the swaps of this pass.
         discard(&log.path()).await?;
 
         let settings = cleaner.settings();
@@ -167,7 +168,8 @@ impl<'a> Pass<'a> {
         self.log.state.borrow().core.start()
     }
 
-    /// `None` if work on a segment has failed, and the segment is deleted. The key map still holds for the later ones.
+    /// Returns `None` if work on a segment has failed and the segment is deleted. The key map is
+    /// still valid for the later segments.
     fn unless_deleted<T>(&self, span: &Span, result: Result<T, Stop>) -> Result<Option<T>, Stop> {
         match result {
             Err(Stop::Storage(error)) if error.is_failed_write() => Err(error.into()),
@@ -176,7 +178,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Cleans a group of `bytes`. Returns how many bytes it has then.
+    /// Cleans a group of `bytes`. Returns the group's size afterwards.
     async fn clean_group(
         &self,
         group: &[Span],
@@ -220,7 +222,8 @@ impl<'a> Pass<'a> {
         Ok(cleaned.iter().map(|segment| segment.bytes).sum())
     }
 
-    /// Gives a stage the batches of a segment, and calls `after` after each window. Returns whether it took all.
+    /// Gives a stage the batches of a segment, and calls `after` after each window. Returns whether
+    /// the stage took all batches.
     async fn read<S: Stage + Send + 'static>(
         &self,
         span: &Span,
@@ -273,7 +276,7 @@ impl<'a> Pass<'a> {
         let offset = reader.next_offset();
         let path = self.log.log_path(span.segment.base);
         let error = match &stop {
-            // Files that changed under the pass are not damaged.
+            // An error from files that changed during the pass does not mean damage.
             _ if self.check().is_err() => return stop,
             Stop::Uncleanable(Uncleanable::Segment { position, found, .. })
                 if !matches!(found, End::OldFormat(_)) =>
@@ -316,7 +319,8 @@ impl<'a> Pass<'a> {
         Ok(buffer.freeze().slice(skip..))
     }
 
-    /// The producers that have a transaction open in the producer snapshot at `at`, if a recovery can use one.
+    /// The producers that have a transaction open in the producer snapshot at `at`, if a recovery
+    /// can use that snapshot.
     async fn open_transactions(&self, at: Offset) -> Result<Vec<ProducerId>, Stop> {
         let path = self.log.file_path(at, FileKind::Snapshot);
         let bytes = match fs::read(&path).await {

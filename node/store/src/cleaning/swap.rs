@@ -1,11 +1,15 @@
-//! Puts cleaned segments in the place of their group: in a log that is open, or at a start after a crash.
+//! Replaces a group of segments with its cleaned segments, in an open log or at startup after a
+//! crash.
 //!
-//! The steps, each on stable storage before the next: the journal lets go of the old segments; the cleaned batches are renamed
-//! to `*.swap`, which decides the swap; the old files go; the batches get their name; the indexes get theirs. Appends, commits
-//! and reads from memory go on. Reads from disk wait for the last four steps. If a group has become several segments, the
-//! first one is renamed last, and decides for all.
+//! Each step is on stable storage before the next one begins. First, the journal releases the old
+//! segments. The cleaned `.log` file is then renamed to `*.swap`, which commits the swap. The old
+//! files are removed. The `.log` file gets its final name, and then the indexes get theirs.
+//! Appends, commits and reads from memory continue. Reads from disk wait for the last four steps.
+//! If a group has become several segments, the first segment is renamed last, which commits the
+//! swap for all of them.
 //!
-//! Invariant: a swap that was decided is finished, or the log goes offline and the next start finishes it.
+//! Invariant: a committed swap is finished, or the log goes offline and the next start finishes the
+//! swap.
 
 use std::ops::Range;
 use std::path::Path;
@@ -38,7 +42,7 @@ impl Pass<'_> {
     ) -> Result<(), Stop> {
         let log = self.log;
         let offsets = cleaned[0].base..group[group.len() - 1].end;
-        // A replay writes by segment name and position: it would overwrite the cleaned segment.
+        // A replay writes by segment name and position, so it would overwrite the cleaned segment.
         log.log_dir().drop_old_journal().await?;
         log.committer().journal.release_below(log, offsets.end, || self.check().is_ok()).await?;
         if log.state.borrow().writer.cursor().segment == offsets.end {
@@ -84,7 +88,7 @@ impl Pass<'_> {
     }
 }
 
-/// Lets the tail go below `end`.
+/// Notes that a swap begins, and drops the cached batches below `end`.
 fn begin_swap(log: &OpenLog, end: Offset, mapped: Offset) {
     let mut state = log.state.borrow_mut();
     state.cleaning.swapped_below = state.cleaning.swapped_below.max(mapped);
@@ -94,7 +98,8 @@ fn begin_swap(log: &OpenLog, end: Offset, mapped: Offset) {
     log.shard.tail_used(log);
 }
 
-/// The steps after the decision. Each is tried until it lacks neither space nor file descriptors.
+/// The steps after the swap is committed. Each step is retried while space or file descriptors are
+/// short.
 async fn finish_swap(
     log: &OpenLog,
     old: &[(Offset, FileKind)],
@@ -108,7 +113,8 @@ async fn finish_swap(
     };
     flush().await?;
     for (base, kind) in old {
-        // By way of another name: removing a large file takes long, and readers wait.
+        // The file is only renamed here, because removing a large file takes long, and readers are
+        // waiting.
         insist(log, async || retire_file(log, *base, *kind, now()).await).await?;
     }
     flush().await?;
@@ -126,8 +132,8 @@ async fn finish_swap(
     flush().await
 }
 
-/// Ends the swaps that a crash interrupted in the partition at `path`, which has these entries. They may be Apache Kafka's.
-/// Returns whether it changed any file.
+/// Finishes the swaps that a crash interrupted in the partition at `path`, which has these entries.
+/// The swaps may be Apache Kafka's. Returns whether any file has changed.
 pub(crate) async fn finish_swaps(path: &Path, entries: &[DirEntry]) -> Result<bool, StorageError> {
     let Unfinished { abandoned, cleaned, swaps } = unfinished(entries);
     if cleaned.is_empty() && swaps.is_empty() {
@@ -143,7 +149,8 @@ pub(crate) async fn finish_swaps(path: &Path, entries: &[DirEntry]) -> Result<bo
     let mut replaced: Vec<Range<Offset>> = Vec::new();
     for (base, _) in &logs {
         let offsets = offsets_of_swap(path, *base).await?;
-        // Segments of one group. A producer snapshot between them may have a transaction open whose marker is gone.
+        // Adjacent segments belong to one group. A producer snapshot between them may have an open
+        // transaction whose marker is gone.
         let start = replaced.pop_if(|before| before.end == *base).map_or(*base, |it| it.start);
         replaced.push(start..offsets.end);
         info!(log = %path.display(), segment = %base, "finishing an interrupted compaction");
@@ -161,7 +168,8 @@ pub(crate) async fn finish_swaps(path: &Path, entries: &[DirEntry]) -> Result<bo
     Ok(true)
 }
 
-/// The offsets of the cleaned segment at `base`. It was flushed before it got its name, so it must be whole.
+/// The offsets of the cleaned segment at `base`. The segment was flushed before it got its name, so
+/// it must be whole.
 async fn offsets_of_swap(dir: &Path, base: Offset) -> Result<Range<Offset>, StorageError> {
     let path = dir.join(swap_file(base, FileKind::Log));
     let file = File::open(&path, OpenOptions::default()).await;

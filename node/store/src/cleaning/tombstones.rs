@@ -1,4 +1,5 @@
-//! Stores which tombstones and markers a log lacks. Followers decide by that whether they may continue their logs.
+//! Stores which tombstones and markers were removed from a log. Followers use this state to decide
+//! whether they may continue their logs.
 //!
 //! Invariant: the file is on stable storage before the swap that removes a tombstone.
 
@@ -19,23 +20,24 @@ use crate::truncation::insist;
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Tombstones {
     current: TombstoneState,
-    /// What the next start would find.
+    /// The state in the file, which the next start would find.
     stored: TombstoneState,
 }
 
 impl Tombstones {
-    /// Of a new log, which lacks none. The file is written only if the log is compacted.
+    /// The state of a new log, from which nothing was removed. The file is written only if the log
+    /// is compacted.
     pub fn none_removed() -> Self {
         let current = TombstoneState { expired_below: Some(Offset::ZERO), copying_from: None };
         Self { current, ..Self::default() }
     }
 
-    /// Whether its file tells anything.
+    /// Whether the file has a state other than the default.
     pub fn is_stored(&self) -> bool {
         self.stored != TombstoneState::default()
     }
 
-    /// Of the log at `path`, whose file exists.
+    /// Loads the state of the log at `path`. The file must exist.
     pub async fn load(path: &Path) -> Result<Self, StorageError> {
         let file = path.join(names::TOMBSTONE_STATE);
         let bytes = fs::read(&file).await.map_err(StorageError::io(Action::Read, &file))?;
@@ -53,7 +55,7 @@ impl Log {
         self.0.state.borrow().cleaning.tombstones.current
     }
 
-    /// Replaces that state, for a follower. After an error the log is offline.
+    /// Replaces a follower's tombstone state. After an error, the log is offline.
     pub async fn store_tombstone_state(&self, state: TombstoneState) -> Result<(), StorageError> {
         self.0.state.borrow_mut().cleaning.tombstones.current = state;
         insist(&self.0, async || store(&self.0).await).await.inspect_err(|error| self.0.fail(error))
@@ -74,7 +76,7 @@ impl Log {
 pub(super) fn expire_below(log: &OpenLog, offset: Offset) {
     if offset > Offset::ZERO {
         let mut state = log.state.borrow_mut();
-        // Earlier removals that nobody has noted are in the part that is compacted.
+        // Earlier removals that were not recorded are in the compacted part of the log.
         let first_dirty = state.first_dirty();
         let known = &mut state.cleaning.tombstones.current.expired_below;
         *known = Some(known.unwrap_or(first_dirty).max(offset));

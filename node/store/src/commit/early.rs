@@ -1,4 +1,5 @@
-//! Journals batches early: while their segment is being created, and the one before it is being flushed.
+//! Journals batches early: while their segment is being created, and the previous segment is being
+//! flushed.
 //!
 //! The journal gets a copy, with the segment and the position that the batches will have. They stay
 //! among the waiting batches until the preparation (`preparation.rs`) copies them into pages. After

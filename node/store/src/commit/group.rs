@@ -156,8 +156,8 @@ impl Committer {
         }
     }
 
-    /// Handles a log's part of `bytes` that the journal has not taken. Returns the part if it must
-    /// be written to the segment.
+    /// Handles a log's `bytes` in a group that the journal has not taken. Returns the log and its
+    /// bytes if they must be written to the segment.
     fn leave_to_segment(
         &self,
         log: Rc<OpenLog>,

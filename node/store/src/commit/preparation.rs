@@ -1,4 +1,5 @@
-//! Builds the batches of a log that needs its disk for that: for a new segment, for space, or for a page that has left the cache.
+//! Builds the batches of a log that first needs disk I/O: for a new segment, for space, or for a
+//! page that is no longer in memory.
 //!
 //! No group waits for this. The log keeps its [`flowstone_log::Activity::Commit`], and joins a later group.
 
@@ -31,7 +32,7 @@ impl Preparations {
     }
 }
 
-/// Builds the pages of what waits. If that fails, the log waits for space or goes offline.
+/// Builds the pages of the waiting batches. If that fails, the log waits for space or goes offline.
 pub(super) async fn prepare(log: Rc<OpenLog>) {
     let committer = log.committer().clone();
     let Preparations { new_logs, in_page_cache, other_logs } = &committer.preparations;
@@ -43,7 +44,7 @@ pub(super) async fn prepare(log: Rc<OpenLog>) {
     let rolling = log.note_roll();
     let _permit = permits.acquire().await;
     let began = committer.meter.begin();
-    log.report(); // In memory mode, what was appended while nothing ran.
+    log.report(); // In memory mode, this reports the batches appended while no commit ran.
     let built = build_behind_early_batches(&log).await;
     drop(rolling);
     committer.meter.end(began, committer.stats.borrow().bytes);
@@ -69,7 +70,8 @@ pub(super) async fn prepare(log: Rc<OpenLog>) {
     queue.wake_lanes();
 }
 
-/// Builds the batches that the journal has got early. Returns a run that it has not got, if that comes first.
+/// Builds the batches that were journaled early. Stops at a run that the journal does not have, and
+/// returns that run.
 async fn build_behind_early_batches(log: &Rc<OpenLog>) -> Result<Option<Run>, StorageError> {
     let build = async || match log.build().await {
         Err(StorageError::DiskFull(_)) if log.state.borrow().writer.has_early_batches() => {

@@ -1,12 +1,15 @@
-//! Keeps Apache Kafka from starting beside a journal, and detects that it has started all the same.
+//! Keeps Apache Kafka from starting in a directory with a journal, and detects if Kafka has started
+//! anyway.
 //!
-//! Kafka does not know the journal. If Kafka starts after Flowstone was killed, it writes other records where the journal's
-//! records belong, and a replay would overwrite them. So a directory that is no partition's stands beside each journal, and
-//! Kafka refuses to start. An operator can remove that marker, and Flowstone 0.5.0 has none.
+//! Kafka does not know the journal. If Kafka starts after Flowstone was killed, it writes other
+//! records where the journal's records belong, and a replay would overwrite them. So each log
+//! directory with a journal has a marker directory. Its name is not a partition's name, so Kafka
+//! refuses to start. An operator can remove that marker, and Flowstone 0.5.0 has none.
 //!
-//! Kafka creates its cleaner's checkpoint at each start, before it takes a record. Flowstone removes that file at each start, before it
-//! creates a journal. So the file beside a journal shows that Kafka has run since. Flowstone 0.4.0 leaves the file, which is then
-//! older than the journal.
+//! Kafka creates its cleaner's checkpoint at each start, before it takes a record. Flowstone
+//! removes that file at each start, before it creates a journal. So finding both the file and a
+//! journal shows that Kafka has run since. Flowstone 0.4.0 leaves the file, which is then older
+//! than the journal.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;

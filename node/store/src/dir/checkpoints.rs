@@ -18,13 +18,15 @@ use crate::home::{self, write_file};
 use crate::redo::{Redone, drop_journal};
 use crate::reserve::with_space_at_start;
 
-/// Who waits for another's checkpoint looks again after a hundredth of the time so far, within these limits. So those who
-/// wait for a disk that hangs keep no shard busy.
+/// A task that waits for another task's checkpoint checks again after a hundredth of the time that
+/// it has waited, within these limits. So tasks that wait for a hanging disk keep no shard busy.
 const LOOK_AGAIN_MIN: Duration = Duration::from_millis(1);
 const LOOK_AGAIN_MAX: Duration = Duration::from_secs(1);
 
-/// In the order in which they are written. The high watermarks come before the log starts: a follower of `__consumer_offsets`
-/// tells by them that it loses copies of what is below the starts. The recovery points are last, because they claim most.
+/// The checkpoint files, in the order in which they are written. The high watermarks come before
+/// the log start offsets. A follower of `__consumer_offsets` uses the high watermarks to detect
+/// that it loses the copies of records below the log start offsets. The recovery points come last,
+/// because they make the strongest claim.
 const FILES: [&str; 3] = [names::HIGH_WATERMARKS, names::LOG_STARTS, names::RECOVERY_POINTS];
 const ALL: [bool; 3] = [true; 3];
 
@@ -44,16 +46,17 @@ pub(super) struct Checkpoints {
     /// The number of the last checkpoint that was begun, and of the last one that was written.
     begun: u64,
     written: u64,
-    /// Something was forgotten that the files may still hold.
+    /// Whether the files may still hold offsets that were forgotten.
     forgot: bool,
-    /// Journal files of earlier runs. Their records are in the segments. They go once the recovery points are written.
+    /// Journal files of earlier runs. Their records are in the segments. The files are removed once
+    /// the recovery points are written.
     old_journal: Option<Vec<String>>,
 }
 
 /// The offsets of a partition in the checkpoint files.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct CheckpointOffsets {
-    /// Everything below was on stable storage; `None` where no checkpoint says.
+    /// Everything below this offset was on stable storage. `None` if the checkpoint has no entry.
     pub recovery_point: Option<Offset>,
     /// The first offset that may be read. Apache Kafka stores none after retention.
     pub start: Option<Offset>,
@@ -62,15 +65,15 @@ pub(crate) struct CheckpointOffsets {
 }
 
 /// Whether there is a checkpoint to write.
-enum Begin {
+enum NextCheckpoint {
     Busy,
     Clean,
     Files(Vec<(&'static str, String)>),
 }
 
 impl Checkpoints {
-    /// Reads the files among the entries of the directory at `path`. A damaged one counts as empty: then more is scanned, and
-    /// nothing is lost.
+    /// Reads the files among the entries of the directory at `path`. A damaged file counts as
+    /// empty. Recovery then scans more segments, and nothing is lost.
     pub async fn read(path: &Path, entries: &[DirEntry]) -> Result<Self, StorageError> {
         let mut table = Self::default();
         for (name, offsets) in [
@@ -102,7 +105,8 @@ impl Checkpoints {
             self.held(topic, *index, *end);
         }
         if self.dirty.contains(&true) {
-            // Before the journal goes: from then on only this tells how far those logs reach.
+            // Write the recovery points before the journal is removed. Afterwards, only they record
+            // how far those logs reach.
             let text = self.recovery_points.encode();
             let write = async || write_file(path, names::RECOVERY_POINTS, text.clone()).await;
             match with_space_at_start(path, write).await {
@@ -133,7 +137,7 @@ impl Checkpoints {
 }
 
 impl LogDir {
-    /// Has the timer begin a checkpoint at most `pause` after its last one.
+    /// Schedules a checkpoint for at most `pause` after the last timed one.
     pub(crate) fn plan_checkpoint(&self, pause: Duration) {
         let mut table = self.checkpoints();
         let at = table.timed_at.map_or(Instant::default(), |last| last.after(pause));
@@ -145,7 +149,7 @@ impl LogDir {
         self.checkpoints().due_at.is_some_and(|at| at <= time)
     }
 
-    /// The same, but only one caller gets `true`. That one writes the checkpoint.
+    /// As `is_checkpoint_due`, but only one caller gets `true`. That caller writes the checkpoint.
     pub(crate) fn take_due_checkpoint(&self, now: Instant) -> bool {
         let mut table = self.checkpoints();
         let is_due = table.due_at.take_if(|at| *at <= now).is_some();
@@ -155,8 +159,8 @@ impl LogDir {
         is_due
     }
 
-    /// Writes the checkpoints that have changed. Callers that wait share
-    /// the next checkpoint: it has all that they noted.
+    /// Writes the checkpoints that have changed. Callers that wait share the next checkpoint, which
+    /// has all offsets that they noted.
     pub(crate) async fn checkpoint(&self) -> Result<(), StorageError> {
         if let Some(error) = self.failure() {
             return Err(error);
@@ -165,10 +169,11 @@ impl LogDir {
         let since = now();
         let files = loop {
             match self.begin_checkpoint(next) {
-                Begin::Clean => return Ok(()),
-                Begin::Files(files) => break files,
-                // Another task or shard is at it, perhaps with older offsets than ours.
-                Begin::Busy => {
+                NextCheckpoint::Clean => return Ok(()),
+                NextCheckpoint::Files(files) => break files,
+                // Another task or shard is writing a checkpoint, perhaps with older offsets than
+                // ours.
+                NextCheckpoint::Busy => {
                     sleep((now().since(since) / 100).clamp(LOOK_AGAIN_MIN, LOOK_AGAIN_MAX)).await;
                 }
             }
@@ -190,7 +195,7 @@ impl LogDir {
         result
     }
 
-    /// Writes them even if they have not changed.
+    /// Writes the checkpoints even if they have not changed.
     pub(super) async fn rewrite_checkpoint(&self) -> Result<(), StorageError> {
         self.checkpoints().dirty = ALL;
         self.checkpoint().await
@@ -220,18 +225,18 @@ impl LogDir {
         Ok(())
     }
 
-    /// Begins none if the one numbered `enough`, or a later one, was written.
-    fn begin_checkpoint(&self, enough: u64) -> Begin {
+    /// Begins a checkpoint, unless the checkpoint numbered `enough` or a later one was written.
+    fn begin_checkpoint(&self, enough: u64) -> NextCheckpoint {
         let mut table = self.checkpoints();
         if table.written >= enough {
-            return Begin::Clean;
+            return NextCheckpoint::Clean;
         }
         if table.writing {
-            return Begin::Busy;
+            return NextCheckpoint::Busy;
         }
         let dirty = std::mem::take(&mut table.dirty);
         if !dirty.contains(&true) {
-            return Begin::Clean;
+            return NextCheckpoint::Clean;
         }
         table.writing = true;
         table.begun += 1;
@@ -241,10 +246,12 @@ impl LogDir {
         let Checkpoints { high_watermarks, starts, recovery_points, .. } = &mut *table;
         let files = FILES.into_iter().zip([high_watermarks, starts, recovery_points]).zip(dirty);
         let changed = files.filter(|(_, is_dirty)| *is_dirty);
-        Begin::Files(changed.map(|((name, offsets), _)| (name, offsets.encode())).collect())
+        NextCheckpoint::Files(
+            changed.map(|((name, offsets), _)| (name, offsets.encode())).collect(),
+        )
     }
 
-    /// What the checkpoints say of a partition.
+    /// The offsets of a partition in the checkpoints.
     pub(crate) fn offsets(&self, topic: &str, index: i32) -> CheckpointOffsets {
         let table = self.checkpoints();
         CheckpointOffsets {
@@ -254,8 +261,8 @@ impl LogDir {
         }
     }
 
-    /// Notes that a partition's log is known to have held everything below `end`, whatever is there now: the next
-    /// start must not take what is left for all.
+    /// Notes that a partition's log once held everything below `end`, whatever it holds now. The
+    /// next start must not mistake the remaining records for the whole log.
     pub(crate) fn held(&self, topic: &str, index: i32, end: Offset) {
         self.checkpoints().held(topic, index, end);
     }
@@ -278,8 +285,8 @@ impl LogDir {
         table.dirty = std::array::from_fn(|at| table.dirty[at] || changed[at]);
     }
 
-    /// Forgets the offsets of a partition: the next one of its name must not inherit them. See
-    /// [`LogDir::is_forgotten`].
+    /// Forgets the offsets of a partition, so that the next partition of this name does not inherit
+    /// them. See [`LogDir::is_forgotten`].
     pub(crate) fn forget_offsets(&self, topic: &str, index: i32) {
         let mut table = self.checkpoints();
         let known = [
@@ -293,7 +300,7 @@ impl LogDir {
         }
     }
 
-    /// Whether the files hold nothing either of what was forgotten; if not, a checkpoint is due.
+    /// Whether the forgotten offsets are gone from the files too. If not, a checkpoint is due.
     pub(crate) fn is_forgotten(&self) -> bool {
         let table = self.checkpoints();
         !table.forgot && !table.writing

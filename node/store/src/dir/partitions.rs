@@ -17,7 +17,8 @@ use crate::home;
 use crate::journal::pieces::Partition;
 use crate::redo::NotRedone;
 
-/// Replicas that do not exist yet and are to be made in one directory. Clients may name any.
+/// The most replicas that are assigned to one directory before they exist. Clients may name any
+/// replica.
 const WISHES_MAX: usize = 100_000;
 
 /// The partitions of one log directory, of all shards.
@@ -26,15 +27,16 @@ pub(super) struct PartitionTable {
     partitions: BTreeSet<(String, i32)>,
     /// The names of future directories.
     futures: BTreeSet<String>,
-    /// Partitions that are to be here once their logs are opened.
+    /// Partitions that were assigned to this directory before their logs were opened.
     wished: BTreeSet<(String, i32)>,
-    /// Those whose logs are open, or being opened or deleted, with the ids of their topics.
+    /// The partitions whose logs are open, or are being opened or deleted, with the ids of their
+    /// topics.
     open: BTreeMap<(String, i32), Uuid>,
-    /// Those that were not shut down cleanly and are not recovered yet.
+    /// The partitions that were not shut down cleanly and are not recovered yet.
     unrecovered: BTreeSet<(String, i32)>,
     /// Logs whose journaled records are not in their segments, because their directory could not be read at the start.
     not_redone: NotRedone,
-    /// A replay may create the directory of a log that was deleted.
+    /// Whether a replay may create the directory of a deleted log.
     may_create_deleted_log: bool,
 }
 
@@ -59,9 +61,9 @@ impl PartitionTable {
 /// Whether a log may be opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Claim {
-    /// It may.
+    /// The log may be opened.
     Granted,
-    /// It is open already.
+    /// The log is already open.
     Open,
     /// A log of a deleted topic of the same name is still being closed.
     Awaits,
@@ -72,14 +74,15 @@ pub(crate) enum Claim {
 pub struct FoundPartition {
     /// The directory's name.
     pub name: String,
-    /// Its topic's name.
+    /// The topic's name.
     pub topic: String,
-    /// Its index.
+    /// The partition's index.
     pub index: i32,
-    /// Its topic's id, where `partition.metadata` is there and right.
+    /// The topic's id, if `partition.metadata` exists and is valid.
     pub topic_id: Option<Uuid>,
-    /// There is no topic id, and no other file takes space. A power loss leaves such a directory: the id is on stable
-    /// storage before the first record.
+    /// Whether there is no topic id, and no other file takes space. A power loss can leave such a
+    /// directory. It never had records, because the id is on stable storage before the first
+    /// record.
     pub is_unused: bool,
 }
 
@@ -100,7 +103,8 @@ impl FoundPartition {
     }
 }
 
-/// Whether the operator accepts a loss in this log directory, or directory of a partition. One that cannot be read is not opened.
+/// Whether the operator accepts a loss in this log directory or partition directory. An unreadable
+/// directory counts as `false`, and is not opened anyway.
 pub async fn is_cut_allowed(path: &Path) -> bool {
     fs::exists(&path.join(names::CUT_ALLOWED)).await.unwrap_or(false)
 }
@@ -115,8 +119,8 @@ impl LogDir {
         gather_bounded(paths, AT_ONCE, look).await.contains(&true)
     }
 
-    /// The partitions that had a directory here when it was opened, or a future directory: to find those that no topic
-    /// has any more.
+    /// The partition directories and future directories that were here when the directory was
+    /// opened. The caller uses them to find partitions that no topic has any more.
     pub async fn partitions(&self) -> Result<Vec<FoundPartition>, StorageError> {
         let found: Vec<String> = {
             let table = self.table();
@@ -137,12 +141,12 @@ impl LogDir {
         table.unrecovered.remove(&key);
     }
 
-    /// Whether this partition had a directory here at start, or has one since.
+    /// Whether this partition had a directory here at startup, or has got one since.
     pub fn holds(&self, topic: &str, index: i32) -> bool {
         self.table().partitions.contains(&(topic.to_owned(), index))
     }
 
-    /// Notes that it has one now, or is to have it when its log is made.
+    /// Notes that a partition has a directory here, or gets one when its log is created.
     pub fn adopt(&self, topic: &str, index: i32) {
         self.table().partitions.insert((topic.to_owned(), index));
     }
@@ -165,7 +169,8 @@ impl LogDir {
         near.filter(|name| names::parse_future_dir(name) == Some((topic, index))).cloned().collect()
     }
 
-    /// Notes that a partition is to be here once its log is opened. Returns `false` where too many are.
+    /// Assigns a partition to this directory before its log is opened. Returns `false` if too many
+    /// partitions are assigned.
     pub(crate) fn wish(&self, topic: &str, index: i32) -> bool {
         let wished = &mut self.table().wished;
         let has_room = wished.len() < WISHES_MAX;
@@ -175,18 +180,18 @@ impl LogDir {
         has_room
     }
 
-    /// Whether a partition is to be here.
+    /// Whether [`LogDir::wish`] has assigned a partition to this directory.
     pub(crate) fn is_wished(&self, topic: &str, index: i32) -> bool {
         self.table().wished.contains(&(topic.to_owned(), index))
     }
 
-    /// The same, and forgets it.
+    /// As `is_wished`, and removes the assignment.
     pub(crate) fn take_wish(&self, topic: &str, index: i32) -> bool {
         self.table().wished.remove(&(topic.to_owned(), index))
     }
 
-    /// Takes the directory of a partition for its log, on behalf of all shards: the next topic of a name may belong to
-    /// another shard than the one before.
+    /// Claims a partition's directory for its log, across all shards. The next topic of a name may
+    /// belong to another shard than the previous topic.
     pub(crate) fn claim(&self, topic: &str, id: PartitionId) -> Claim {
         match self.table().open.entry((topic.to_owned(), id.index)) {
             Entry::Vacant(free) => {
@@ -199,43 +204,46 @@ impl LogDir {
     }
 
     /// Whether a log of another topic of this name is open.
-    pub(crate) fn has_before(&self, topic: &str, id: PartitionId) -> bool {
+    pub(crate) fn has_other_topic_open(&self, topic: &str, id: PartitionId) -> bool {
         let open = self.table().open.get(&(topic.to_owned(), id.index)).copied();
         open.is_some_and(|other| other != id.topic)
     }
 
-    /// The log is closed, and nobody uses its directory any more.
+    /// Releases a partition's directory. Its log is closed, and nothing uses the directory any
+    /// more.
     pub(crate) fn release(&self, topic: &str, index: i32) {
         self.table().open.remove(&(topic.to_owned(), index));
     }
 
-    /// Notes that a partition's log is not stored as a clean shutdown stores it.
+    /// Notes that a partition's log was not stored as by a clean shutdown.
     pub(crate) fn needs_recovery(&self, topic: &str, index: i32) {
         self.table().unrecovered.insert((topic.to_owned(), index));
     }
 
-    /// Whether a partition's log is as a clean shutdown has stored it.
+    /// Whether a partition's log is in the state that a clean shutdown has stored.
     pub(crate) fn is_clean(&self, topic: &str, index: i32) -> bool {
         self.was_clean() && !self.table().unrecovered.contains(&(topic.to_owned(), index))
     }
 
-    /// Notes that its log is whole and flushed, whatever happened before the start.
+    /// Notes that a partition's log is whole and flushed, whatever happened before the start.
     pub(crate) fn recovered(&self, topic: &str, index: i32) {
         self.table().unrecovered.remove(&(topic.to_owned(), index));
     }
 
-    /// Notes that the next start replays records of a log that has failed. No new log of its partition may begin here before.
+    /// Notes that the next start replays the records of a failed log. Until then, no new log of its
+    /// partition may be created here.
     pub(crate) fn keeps_for_next_start(&self, partition: Partition, cause: &StorageError) {
         self.table().not_redone.insert(partition, StorageError::NotRedone(Arc::new(cause.clone())));
     }
 
-    /// Why this log cannot be opened before the next start, if records of it are in the journal only.
+    /// Why this log cannot be opened before the next start, if some of its records are only in the
+    /// journal.
     pub(crate) fn not_redone(&self, topic: &str, id: PartitionId) -> Option<StorageError> {
         let key = (topic.to_owned(), id.index, id.topic);
         self.table().not_redone.get(&key).cloned()
     }
 
-    /// Notes that a journal has not taken the mark of a deleted log.
+    /// Notes that the deletion mark of a log could not be written to a journal.
     pub(crate) fn replay_may_create_deleted_log(&self) {
         self.table().may_create_deleted_log = true;
     }

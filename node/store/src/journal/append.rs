@@ -13,7 +13,7 @@ use super::{Journal, Piece, passes};
 
 impl Journal {
     /// Whether the journal takes these pieces. If so, [`Journal::place`] must follow. One task at a
-    /// time may do that.
+    /// time may call this.
     pub fn admit(self: &Rc<Self>, pieces: &[Piece]) -> bool {
         let parts = pieces.iter().map(|Piece { log, run, missing, .. }| Part {
             id: log.id,

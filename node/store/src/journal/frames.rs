@@ -13,9 +13,10 @@ use super::Piece;
 
 const _: () = assert!(FRAME_ALIGN_BYTES == PAGE_BYTES, "a frame is whole pages");
 
-/// Bytes of a frame, as long as no single run is larger.
+/// The size limit of a frame, unless a single run is larger.
 const FRAME_BYTES: usize = 1 << 20;
-/// The size of a [`FrameBuffer`]. In a larger frame, the padding costs little beside the copies.
+/// The size of a [`FrameBuffer`]. In a larger frame, the padding costs little compared with the
+/// copies.
 const KEPT_BYTES: usize = 16 << 10;
 
 /// The size of the frames of these pieces.
@@ -28,7 +29,7 @@ pub(super) fn framed_size(pieces: &[Piece]) -> Size {
     size
 }
 
-/// Cuts pieces into frames' worth.
+/// Splits the pieces into one slice for each frame.
 pub(super) fn split(mut left: &[Piece]) -> impl Iterator<Item = &[Piece]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
@@ -47,14 +48,15 @@ pub(super) fn split(mut left: &[Piece]) -> impl Iterator<Item = &[Piece]> {
     })
 }
 
-/// Where in a frame its parts end.
+/// The end positions of a frame's parts.
 struct Layout {
-    /// The frame's head, those of its entries, and its marks.
+    /// The end of the frame's head, the heads of its entries, and its marks.
     heads: usize,
-    /// The small runs, copied behind them; and that, in whole pages.
+    /// The end of the small runs, which are copied after the heads. `padded` is that end rounded up
+    /// to whole pages.
     copied: usize,
     padded: usize,
-    /// The pages of the large runs.
+    /// The end of the large runs' pages.
     all: usize,
 }
 
@@ -76,7 +78,8 @@ impl Layout {
     }
 }
 
-/// The memory of one small frame after the other. Such a frame is mostly padding, and finds the zeros of the one before.
+/// A buffer that is reused for small frames. A small frame is mostly padding, and reuses the zeros
+/// of the previous frame.
 #[derive(Default)]
 pub(super) struct FrameBuffer {
     pages: Option<SharedBuffer>,
@@ -85,7 +88,7 @@ pub(super) struct FrameBuffer {
 }
 
 impl FrameBuffer {
-    /// What `write` appends to an empty buffer, and zeros up to `padded` bytes.
+    /// The bytes that `write` appends to an empty buffer, padded with zeros to `padded` bytes.
     fn padded(&mut self, padded: usize, write: impl Fn(&mut Buffer)) -> Bytes {
         if padded <= KEPT_BYTES {
             let pages = self.pages.get_or_insert_with(|| {
@@ -177,12 +180,12 @@ fn write_head(pieces: &[Piece], layout: &Layout, stamp: Stamp, head: &mut Buffer
 }
 
 impl Piece {
-    /// Bytes of its entry's head, and of its mark.
+    /// The size of the piece's entry head and mark.
     fn head_bytes(&self) -> usize {
         self.place().head_bytes() + self.missing.mark().map_or(0, |_| MARK_BYTES)
     }
 
-    /// Bytes of its run in a frame.
+    /// The size of the piece's run in a frame.
     fn content_bytes(&self) -> usize {
         if self.is_copied { self.run.len() } else { self.run.page_bytes() }
     }

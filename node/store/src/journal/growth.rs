@@ -24,7 +24,7 @@ use crate::dir::{lock, mark_journal};
 
 /// The size of one write that fills a file with zeros.
 const ZERO_STEP_BYTES: u64 = 256 << 10;
-/// The most zeros of one write, once they have fallen behind the frames.
+/// The most zeros in one write, when the zeros have fallen behind the frames.
 const CATCH_UP_BYTES_MAX: u64 = 8 * ZERO_STEP_BYTES;
 /// Zeros are written this many times as fast as frames. The journal doubles when half of it is left, so 2 would be just in time.
 const ZEROS_FACTOR: u64 = 4;
@@ -76,7 +76,7 @@ impl Journal {
         self.changed.notify_all();
     }
 
-    /// Returns the file that has had this index.
+    /// Stores a file at this index. Returns the previous file with that index.
     fn put_file(&self, at: usize, file: JournalFile) -> Option<JournalFile> {
         let mut files = self.files.borrow_mut();
         if let Some(old) = files.get_mut(at) {
@@ -120,7 +120,8 @@ impl Journal {
             let due = (self.books.borrow().offered_bytes() - offered) * ZEROS_FACTOR;
             let steps = due.saturating_sub(from).min(CATCH_UP_BYTES_MAX) / ZERO_STEP_BYTES;
             let to = bytes.min(from + steps.max(1) * ZERO_STEP_BYTES);
-            // Commits need zeros that are late. On a slow drive, single steps would never catch up.
+            // Zeros that are late get the class of work that commits need. On a slow drive, single
+            // steps would never catch up.
             let class = if steps > 1 { Class::Flush } else { Class::Background };
             let turn = self.dir.drive().turn(class, (to - from) as usize).await;
             turn.run(file.write_at(steps_of(&zeros, from, to).collect(), from)).await?;
@@ -147,7 +148,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Under load, this returns just after a commit: the moment that is furthest from the next one.
+    /// Under load, this returns just after a commit, when the next commit is furthest away.
     async fn pause_until_offered(&self, bytes: u64) {
         let until = now().after(ZEROS_PAUSE_MAX);
         let is_early = || {

@@ -1,7 +1,7 @@
 //! Tells a replay that a log was truncated or deleted, and waits until no journal file has a log's records.
 //!
-//! Invariant: the records are flushed in their segments before their cut is written, and no segment changes before all cuts are
-//! durable. So a replay may find any part of the cuts.
+//! Invariant: the records are flushed in their segments before their cut is written, and no segment
+//! changes before all cuts are durable. So a replay is correct whichever of the cuts it finds.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,7 +22,8 @@ const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
 const ALL: Offset = Offset(i64::MAX);
 
 impl Journal {
-    /// Returns once a replay brings nothing of this log back. All that it has journaled is flushed, and it has no commits.
+    /// Returns once a replay would restore nothing of this log. All journaled batches of the log
+    /// must be flushed, and the log must have no commits.
     pub async fn cut(self: &Rc<Self>, log: &OpenLog) -> Result<(), StorageError> {
         assert!(log.is_suspended(), "a log has no commits during its cut");
         let journaled = log.state.borrow().writer.ends().journaled();
@@ -33,7 +34,8 @@ impl Journal {
         self.release(log).await // A file that has taken no cut is emptied.
     }
 
-    /// Keeps a replay from creating the directory of a closed log again. A deletion frees space, so it goes on if that fails.
+    /// Keeps a replay from creating the directory of a closed log again. A deletion frees space, so
+    /// it continues even if this fails.
     pub async fn keep_deleted(self: &Rc<Self>, log: &OpenLog) {
         assert!(log.is_closed(), "a log is closed before its deletion is marked");
         self.mark(log, Mark::Deleted).await;
@@ -42,7 +44,8 @@ impl Journal {
         }
     }
 
-    /// Writes a mark to each file that needs it. Returns when those writes have ended, also if they have failed.
+    /// Writes a mark to each file that needs it. Returns when those writes have ended, even if they
+    /// have failed.
     async fn mark(self: &Rc<Self>, log: &OpenLog, mark: Mark) {
         self.change(|books| books.mark(log.id, log.partition, mark));
         while self.books.borrow().has_waiting_mark(log.id) {

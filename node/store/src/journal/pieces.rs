@@ -21,32 +21,32 @@ pub(crate) type Partition = (String, i32, Uuid);
 /// Partitions with their pieces, in the order in which they were journaled.
 pub(crate) type Pieces = BTreeMap<Partition, Vec<Piece>>;
 
-/// Where a piece of a segment stands in the journal.
+/// A piece of a segment, and its position in the journal.
 #[derive(Clone)]
 pub(crate) struct Piece {
     pub segment: Offset,
     pub position: u64,
     pub len: usize,
-    /// Its bytes are damaged: where its batches ended.
+    /// If the piece's bytes are damaged: the offset after its batches.
     pub lost: Option<Offset>,
-    /// What a replay may have to create for it.
+    /// What a replay may have to create for the piece.
     pub missing: Missing,
     file: Rc<JournalFile>,
     at: u64,
 }
 
 impl Piece {
-    /// Its bytes, from the journal.
+    /// Reads the piece's bytes from the journal.
     pub async fn read(&self) -> Result<Bytes, StorageError> {
         self.file.read(self.at, self.len).await
     }
 }
 
-/// Adds the pieces of one file; returns the position of a damaged frame if its logs are unknown.
+/// Adds the pieces of one file. Returns the position of a damaged frame if its logs are unknown.
 ///
-/// The file may hold an earlier use, if the new one had not begun. Its pieces are in their segments already, and writing
-/// them again changes nothing. The recovery point does not tell which pieces are needed: a clean stop moves it into the
-/// active segment.
+/// The file may hold an earlier use, if the new use had not begun. The pieces of that use are in
+/// their segments already, and writing them again changes nothing. The recovery point does not tell
+/// which pieces are needed: a clean stop moves it into the active segment.
 pub(crate) async fn index(path: &Path, pieces: &mut Pieces) -> Result<Option<u64>, StorageError> {
     let file = Rc::new(JournalFile::open(path).await?);
     let contents = walk(&file).await?.end();
@@ -91,7 +91,8 @@ async fn walk(file: &JournalFile) -> Result<Walk, StorageError> {
     Ok(walk)
 }
 
-/// Cuts a file of an earlier run behind its last frame. The rest is zeros, or is left from an earlier use.
+/// Cuts a file of an earlier run after its last frame. The rest is zeros, or is left from an
+/// earlier use.
 pub(crate) async fn trim(path: &Path) -> Result<(), StorageError> {
     let file = JournalFile::open(path).await?;
     let used = walk(&file).await?.at().min(file.len);
@@ -132,7 +133,7 @@ impl JournalFile {
 /// Finds the frames of a file from front to back, many in one read.
 struct Frames<'a> {
     file: &'a JournalFile,
-    /// What was read last, and where it begins in the file.
+    /// The bytes of the last read, and their position in the file.
     window: Bytes,
     window_at: u64,
 }
@@ -144,7 +145,7 @@ impl Frames<'_> {
         Ok(Frame::parse(self.bytes(at, len).await?))
     }
 
-    /// Looks for a frame of the same use behind one that is not there.
+    /// Searches for a frame of the same use after a missing frame.
     async fn look_behind(&mut self, walk: &mut Walk) -> Result<bool, StorageError> {
         for at in walk.places_behind(self.file.len) {
             if self.frame(at).await?.is_some_and(|frame| walk.behind(at, frame)) {

@@ -12,7 +12,7 @@ use super::{Journal, begin, passes};
 use crate::keep::keep_of;
 use crate::log::{LogState, OpenLog};
 
-/// How long until logs that could not be flushed are tried again.
+/// The pause before a failed flush of logs is retried.
 pub(super) const EMPTY_RETRY: Duration = Duration::from_secs(1);
 
 impl Journal {

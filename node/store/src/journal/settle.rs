@@ -1,7 +1,8 @@
 //! Flushes the logs of a journal file in their segments, so that the file can be used again.
 //!
-//! Many flushes at once would delay a commit by milliseconds. So they follow the commits: at least one log after each, and more
-//! if the journal fills quickly. A flush that hangs keeps only the files that name its log.
+//! Many flushes at once would delay a commit by milliseconds. So the flushes follow the commits: at
+//! least one log after each commit, and more logs if the journal fills quickly. A flush that hangs
+//! blocks only the journal files that have its log.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,10 +16,11 @@ use super::Journal;
 use crate::gather::gather;
 use crate::log::{OpenLog, OpenLogState};
 
-/// The most logs of one step, and the bytes from which on it takes no further log.
+/// The limits of one step. A step takes no further log once it has this many logs, or this many
+/// bytes.
 const STEP_LOGS_MAX: usize = 16;
 const STEP_BYTES: u64 = 1 << 20;
-/// A step that takes longer goes on beside the next ones.
+/// A step that takes longer continues while the next steps begin.
 const STEP_PATIENCE: Duration = Duration::from_millis(500);
 const STEPS_AT_ONCE: usize = 4;
 /// Without a commit for this long, a full step begins.
@@ -27,7 +29,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(10);
 const DUE_SHARE: u64 = 16;
 
 impl Journal {
-    /// Has each log flushed up to its offset. Returns the logs for which that has failed.
+    /// Flushes each log up to its offset. Returns the logs whose flush has failed.
     pub(super) async fn settle(&self, logs: Vec<(Rc<OpenLog>, Offset)>) -> Vec<Rc<OpenLog>> {
         let settling = self.settling.acquire().await;
         let count = logs.len();
@@ -88,12 +90,13 @@ fn is_settled(log: &OpenLog, end: Offset) -> bool {
     state.writer.ends().flushed() >= left_of(end, &state)
 }
 
-/// How much of the records below `end` the log still has in the journal. It may have been truncated meanwhile.
+/// The end of the log's journaled records, at most `end`. The log may have been truncated
+/// meanwhile.
 fn left_of(end: Offset, state: &OpenLogState) -> Offset {
     end.min(state.writer.ends().journaled())
 }
 
-/// Returns the log if it has failed.
+/// Flushes a log when the drive gives it a turn. Returns the log if the flush has failed.
 async fn settle_in_turn(log: Rc<OpenLog>, end: Offset) -> Option<Rc<OpenLog>> {
     if is_settled(&log, end) {
         return None;

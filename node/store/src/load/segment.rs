@@ -1,4 +1,5 @@
-//! Reading one segment at a start: how far its batches are whole, and whether the rest may be cut.
+//! Reads one segment at startup, to find how far its batches are whole, and whether the rest may be
+//! truncated.
 
 use std::path::{Path, PathBuf};
 
@@ -17,9 +18,10 @@ use crate::scan::SegmentScan;
 use crate::shortened::indexed_end;
 use crate::transactions;
 
-/// A segment up to this size is read whole rather than by its indexes: one read instead of three.
+/// A segment up to this size is read whole instead of through its indexes. That takes one read
+/// instead of three.
 const READ_WHOLE_BYTES: u64 = 128 << 10;
-/// How much is written anew at once, where that is needed.
+/// The size of one write when bytes are written again.
 const REWRITE_BYTES: usize = 1 << 20;
 
 impl Loader<'_> {
@@ -35,9 +37,9 @@ impl Loader<'_> {
         Ok((file, path))
     }
 
-    /// Reads a segment from front to back, checks all of it and takes its epochs and producers. Its file
-    /// ends with its last good batch then. `None` for a sealed segment whose indexes show that it has lost its end: its files stay as
-    /// they are, for a repair.
+    /// Reads and checks a whole segment, and collects its epochs and producers. Afterwards, the
+    /// file ends with its last valid batch. Returns `None` for a sealed segment whose indexes show
+    /// that it has lost its end. The files of such a segment are left unchanged for a repair.
     pub(super) async fn scan(
         &mut self,
         planned: &mut recovery::PlannedSegment,
@@ -85,13 +87,14 @@ impl Loader<'_> {
         }
         self.note_undecided(&segment.aborted);
         if planned.has_aborted && segment.aborted.is_empty() {
-            // Nobody will write another in its place.
+            // No new transaction index will replace the old one.
             let name = names::segment_file(base, FileKind::TransactionIndex);
             remove(self.found.path, &[name]).await?;
         }
-        // The newest batches may be written and not flushed, and must be flushed before the log is opened. After a failed
-        // flush, one that succeeds proves nothing (fsyncgate), so they are written again. The disk may have refused the
-        // marker of such a failure, too; then at most the last write was not flushed.
+        // The newest batches may be written and not flushed, and must be flushed before the log is
+        // opened. After a failed flush, a successful flush proves nothing (fsyncgate), so the
+        // batches are written again. The disk may also have refused the marker of that failure. In
+        // that case, at most the last write was not flushed.
         let doubtful = match (self.is_distrusted, is_last) {
             (true, _) => segment.bytes,
             (false, true) => newest_bytes.max(WRITE_BYTES_MAX as u64),
@@ -104,9 +107,10 @@ impl Loader<'_> {
                 .map_err(StorageError::io(Action::Write, &path))?;
         }
         if is_last || self.is_distrusted || segment.bytes < planned.file_bytes {
-            // Whole pages were written: the file may even be longer now than it was. And where a flush
-            // failed, the file's size may be lost: the next flush speaks of it only if it changed.
-            // An empty file may grow only beside a durable topic id. A distrusted log has just written its id again.
+            // Whole pages were written, so the file may now be longer than before. Also, a failed
+            // flush may have lost the file's size, and the next flush covers the size only if it
+            // has changed. An empty file may grow only if the topic id is durable. A distrusted log
+            // has just written its id again.
             let may_grow = segment.bytes > 0 || self.is_distrusted;
             let resize = async {
                 if segment.bytes == planned.file_bytes && may_grow {
@@ -127,8 +131,8 @@ impl Loader<'_> {
         self.found.recovery_point.filter(|end| *end > self.found.start)
     }
 
-    /// Whether what a scan found in a segment is all that is known to have been there: if not, the segment is
-    /// damaged, and nobody may cut it.
+    /// Fails if a scan has found less than the segment is known to have had. Such a segment is
+    /// damaged, and must not be truncated.
     fn must_be_whole(
         &self,
         planned: &recovery::PlannedSegment,
@@ -143,7 +147,8 @@ impl Loader<'_> {
         }
         let is_whole = ended == End::Clean && good == planned.file_bytes;
         let lacks = match (self.known, next_base) {
-            // Compaction leaves gaps, at a segment's end too, but no bytes that are no batch.
+            // Compaction leaves gaps, also at a segment's end. But it leaves no bytes that are not
+            // a batch.
             (Some(known), Some(next)) if ended == End::Clean => !is_whole && end < known.min(next),
             (Some(known), _) => end < known, // The log would end here.
             // A clean shutdown cuts each file to its batches.
@@ -160,12 +165,12 @@ impl Loader<'_> {
     ) -> StorageError {
         let (ended, position) = at.unwrap_or((End::Clean, 0));
         let why = if at.is_none() { "no segment is left" } else { ended.describe() };
-        // Without a recovery point, all that is known is that there was more.
+        // Without a recovery point, recovery only knows that the log had more records.
         let known = self.known.unwrap_or(offset.plus(1));
         StorageError::DamagedLog { path: path.to_owned(), position, offset, known, why }
     }
 
-    /// Opens the last segment after a clean shutdown: by its indexes where it is large.
+    /// Opens the last segment after a clean shutdown. A large segment is opened from its indexes.
     pub(super) async fn reopen(
         &mut self,
         planned: &mut recovery::PlannedSegment,
@@ -202,7 +207,7 @@ impl Loader<'_> {
             }
             let (ended, good) = scan.ended();
             if from > 0 && good == from {
-                // No batch where the index says there is one: the index is not believed.
+                // There is no batch at the indexed position, so the index is not trusted.
                 warn!(log = %self.found.path.display(), %base, "index does not match its segment: rebuilding it");
                 segment = Active::new(base, planned.modified);
                 from = 0;
@@ -235,15 +240,16 @@ impl Loader<'_> {
     }
 }
 
-/// Writes a file's bytes from `from` (rounded down to a page) up to `bytes` over themselves, so that
-/// the next flush speaks of them. Not directly, which takes whole pages: on a full disk there may be no space behind the
-/// last byte.
+/// Overwrites a file's bytes with themselves, so that the next flush covers them. The range is from
+/// `from`, rounded down to a page, up to `bytes`. This uses no direct I/O, which writes whole
+/// pages: a full disk may have no space after the last byte.
 async fn rewrite(file: &File, path: &Path, from: u64, bytes: u64) -> std::io::Result<()> {
     let plain = OpenOptions { write: true, ..OpenOptions::default() };
     let cached = File::open(path, plain).await?;
     let mut at = from - from % PAGE_BYTES as u64;
     while at < bytes {
-        // No more than there is: the kernel zeroes what a direct read asks for behind a file's end.
+        // Read only up to the file's end, because the kernel zeroes the part of a direct read that
+        // is past the end.
         let left = REWRITE_BYTES.min((bytes - at) as usize);
         let (result, mut buffer) = file.read_at(Buffer::with_capacity(left), at).await;
         if result? == 0 {

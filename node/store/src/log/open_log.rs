@@ -75,8 +75,9 @@ impl OpenLog {
         self.tasks.until(|| reached(&self.state.borrow())).await;
     }
 
-    /// Whether a truncation, a move or closing may be about to change the log's offsets and files.
-    /// Meanwhile, nothing is reported as durable or noted for a checkpoint.
+    /// Whether the log is suspended, because a truncation, a move or closing may be about to change
+    /// its offsets and files. A suspended log reports nothing as durable, and notes nothing for a
+    /// checkpoint.
     pub fn is_suspended(&self) -> bool {
         self.tasks.has(Activity::Suspend)
     }
@@ -160,7 +161,7 @@ impl OpenLog {
         self.own_committer.is_some()
     }
 
-    /// Why its directory is offline, if it is.
+    /// Why the log's directory is offline, if it is.
     pub fn dir_failure(&self) -> Option<StorageError> {
         self.log_dir().failure()
     }

@@ -1,4 +1,4 @@
-//! What a shard knows of one open log.
+//! A shard's state of one open log.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -110,7 +110,7 @@ impl OpenLogState {
         }
     }
 
-    /// Fails if the log has failed or is closed. A full disk is no error.
+    /// Fails if the log has failed or is closed. A full disk is not an error.
     pub fn must_be_open(&self) -> Result<(), StorageError> {
         match self.writer.status() {
             LogState::Online | LogState::Full => Ok(()),

@@ -1,7 +1,8 @@
 //! The future directories of logs that move: `<topic>-<partition>.<id>-future`, as in Kafka.
 //!
-//! A start may find one. Beside the partition's own directory, it only says where the log was to move: the move begins again.
-//! Without that directory, a switch was interrupted, and the future directory has the log.
+//! Startup may find a future directory. If the partition's own directory exists too, the future
+//! directory only records the target, and the move begins again. Otherwise a switch was
+//! interrupted, and the future directory has the log.
 
 use std::rc::Rc;
 
@@ -25,7 +26,8 @@ pub(super) async fn make_future(log: &OpenLog, to: usize) -> Result<String, Stor
     must_be_bound_for(log, to)?;
     let unique = u128::from_be_bytes(random_bytes());
     let name = names::future_dir(&log.topic, index, unique).expect("the length was checked");
-    // Kafka does not start with a future directory that lacks its topic id. So it is made under a name that a start removes.
+    // Kafka does not start with a future directory that lacks its topic id. So the directory is
+    // first created under a name that startup removes.
     let unready = dir.path().join(names::retired_dir(&log.topic, index, unique, names::DELETE_DIR));
     let make = async {
         fs::create_dir_all(&unready).await.map_err(StorageError::io(Action::Make, &unready))?;
@@ -40,7 +42,7 @@ pub(super) async fn make_future(log: &OpenLog, to: usize) -> Result<String, Stor
     made.map(|()| name)
 }
 
-/// Gives up all future directories of this log, except in log directories that are offline.
+/// Deletes all future directories of this log, except in log directories that are offline.
 pub(super) async fn discard_futures(log: &OpenLog) -> Result<(), StorageError> {
     for (at, name) in log.shard.futures_named(&log.topic, log.partition) {
         let _permit = log.shard.disks[at].deleting.acquire().await;
@@ -66,7 +68,7 @@ pub fn resume_move(log: &Rc<OpenLog>) {
 }
 
 impl Shard {
-    /// Forgets in which log directory a partition is to be, and returns it.
+    /// Removes a partition's assignment to a log directory, and returns that directory.
     pub(super) fn take_wish(&self, topic: &str, index: i32) -> Option<usize> {
         self.config.dirs.iter().position(|dir| dir.take_wish(topic, index))
     }
@@ -80,8 +82,9 @@ impl Shard {
         online.flat_map(of_dir).collect()
     }
 
-    /// Completes a switch that was interrupted: a log that has only a future directory gets that one. An error where its own
-    /// directory may be on a disk that is not here, because the future one may lack records then.
+    /// Completes an interrupted switch: if a log has only a future directory, that directory
+    /// becomes the log's own. Fails if the log's own directory may be on a missing disk, because
+    /// the future directory may then lack records.
     pub async fn finish_switch(&self, spec: &LogSpec) -> Result<(), StorageError> {
         let dirs = &self.config.dirs;
         let topic = &*spec.topic;
@@ -89,7 +92,7 @@ impl Shard {
         let mut own = Vec::new();
         for (at, name) in self.futures_named(topic, id) {
             let path = dirs[at].path().join(&name);
-            if let Owner::This | Owner::Bent(_) = home::owner(&path, id.topic).await? {
+            if let Owner::This | Owner::DamagedId(_) = home::owner(&path, id.topic).await? {
                 own.push((at, name, path));
             }
         }

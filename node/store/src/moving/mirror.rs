@@ -1,8 +1,9 @@
 //! Copies the files of a log to its future directory, byte for byte, while the log is in use.
 //!
-//! Segments only grow, go at the front by retention, or change from some offset on by a truncation. So a pass removes what the
-//! log has no more, and adds what is new. Invariants: a segment is flushed before the next one is made. Only segments that
-//! are stored get their indexes: whoever opens the copy reads the others.
+//! A segment only grows, is deleted by retention, or changes from some offset on in a truncation.
+//! So a pass removes the files that the log no longer has, and copies the new bytes. Invariants: A
+//! segment is flushed before the next one is created. Only stored segments get their indexes, so
+//! recovery scans the other segments when the copy is opened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -27,14 +28,15 @@ const STEPS_UNFLUSHED: u64 = 32;
 /// How long a move that is throttled waits before it asks again.
 const THROTTLED_PAUSE: Duration = Duration::from_millis(50);
 
-/// What the future directory has.
+/// The state of the copy in the future directory.
 pub(super) struct Mirror {
-    /// Its log directory.
+    /// The index of the copy's log directory.
     to: usize,
     pub path: PathBuf,
-    /// Segments by their bases, with the bytes that are flushed. `None` for one that was only begun.
+    /// The flushed bytes of each copied segment, by base offset. `None` for a segment whose copy
+    /// has only begun.
     segments: BTreeMap<Offset, Option<u64>>,
-    /// Indexes and producer snapshots.
+    /// The indexes and producer snapshots that are copied.
     others: BTreeSet<(Offset, FileKind)>,
     /// The contents of the checkpoint files, by name.
     checkpoints: BTreeMap<&'static str, Option<Vec<u8>>>,
@@ -42,7 +44,7 @@ pub(super) struct Mirror {
 
 /// A segment as the log has it on disk.
 #[derive(Clone, Copy)]
-struct Original {
+struct OriginalSegment {
     bytes: u64,
     /// The offset after its last batch.
     end: Offset,
@@ -53,22 +55,26 @@ struct Original {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pace {
     Throttled,
-    /// Clients wait for it.
+    /// Clients wait for this pass.
     AtOnce,
 }
 
 impl OpenLogState {
     /// The segments that the writer has reached, by their bases.
-    fn originals(&self) -> BTreeMap<Offset, Original> {
+    fn originals(&self) -> BTreeMap<Offset, OriginalSegment> {
         let cursor = self.writer.cursor();
         let mut originals = BTreeMap::new();
-        let written =
-            Original { bytes: cursor.written, end: self.writer.ends().written(), is_stored: false };
+        let written = OriginalSegment {
+            bytes: cursor.written,
+            end: self.writer.ends().written(),
+            is_stored: false,
+        };
         originals.insert(cursor.segment, written);
         let mut end = cursor.segment;
         for segment in self.core.sealed().iter().rev().filter(|it| it.base < cursor.segment) {
             let is_stored = !self.sealing.contains_key(&segment.base);
-            originals.insert(segment.base, Original { bytes: segment.bytes, end, is_stored });
+            originals
+                .insert(segment.base, OriginalSegment { bytes: segment.bytes, end, is_stored });
             end = segment.base;
         }
         originals
@@ -86,7 +92,7 @@ impl OpenLogState {
 }
 
 impl Mirror {
-    /// An empty one at `path`, in the log directory `to`.
+    /// An empty copy at `path`, in the log directory `to`.
     pub const fn new(to: usize, path: PathBuf) -> Self {
         Self {
             to,
@@ -97,7 +103,7 @@ impl Mirror {
         }
     }
 
-    /// Makes a pass while the log goes on. Returns whether little is left to copy.
+    /// Makes a pass while the log stays in use. Returns whether little is left to copy.
     pub async fn catch_up(&mut self, log: &OpenLog) -> Result<bool, StorageError> {
         log.until(|state| !log.is_suspended() || !is_bound_for(log, state, self.to)).await;
         let first = log.state.borrow().first_base();
@@ -115,7 +121,7 @@ impl Mirror {
         }
     }
 
-    /// Whether so little is left to copy that clients may wait for it.
+    /// Whether so little is left that clients may wait for it to be copied.
     pub fn is_near(&self, state: &OpenLogState) -> bool {
         let originals = state.originals();
         let left = originals.iter().map(|(base, it)| it.bytes.saturating_sub(self.copied(*base)));
@@ -126,10 +132,11 @@ impl Mirror {
         self.segments.get(&base).copied().flatten().unwrap_or(0)
     }
 
-    /// Brings the copy to what the log had on disk at the call. It is on stable storage when this returns.
+    /// Copies everything that the log has on disk at the call. The copy is on stable storage when
+    /// this returns.
     pub async fn pass(&mut self, log: &OpenLog, pace: Pace) -> Result<(), StorageError> {
         let passed = self.copy_all(log, pace).await;
-        in_dir(log, self.to, passed) // All that writes is done there.
+        in_dir(log, self.to, passed) // All writes go to that directory.
     }
 
     async fn copy_all(&mut self, log: &OpenLog, pace: Pace) -> Result<(), StorageError> {
@@ -140,7 +147,7 @@ impl Mirror {
         let files = segment_files(&from).await?;
         let mut before = 0;
         for (base, original) in &originals {
-            // A log has no file for its next batch before it needs one.
+            // A log has no file for its next batch until that batch arrives.
             let exists = original.bytes > 0 || files.contains(&(*base, FileKind::Log));
             if exists && self.segments.get(base) != Some(&Some(original.bytes)) {
                 self.copy_segment(log, *base, *original, before, pace).await?;
@@ -169,7 +176,7 @@ impl Mirror {
     async fn remove_outdated(
         &mut self,
         log: &OpenLog,
-        originals: &BTreeMap<Offset, Original>,
+        originals: &BTreeMap<Offset, OriginalSegment>,
     ) -> Result<(), StorageError> {
         let truncated = with_move(log, |moving| moving.truncated.take());
         let holding = |to| self.segments.range(..=to).next_back().map_or(Offset::ZERO, |it| *it.0);
@@ -204,7 +211,7 @@ impl Mirror {
         &mut self,
         log: &OpenLog,
         base: Offset,
-        original: Original,
+        original: OriginalSegment,
         before: u64,
         pace: Pace,
     ) -> Result<(), StorageError> {
@@ -274,7 +281,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Returns an error where the move has ended.
+    /// Returns an error if the move has ended.
     async fn wait_for_throttle(&self, log: &OpenLog, pace: Pace) -> Result<(), StorageError> {
         let throttle = log.shard.config.move_throttle.as_ref().filter(|_| pace == Pace::Throttled);
         loop {
@@ -294,8 +301,8 @@ fn count(log: &OpenLog, bytes: usize) {
     }
 }
 
-/// Whether the copy of a log with these segments is to have this index or producer snapshot.
-fn belongs(originals: &BTreeMap<Offset, Original>, base: Offset, kind: FileKind) -> bool {
+/// Whether the copy of a log with these segments needs this index or producer snapshot.
+fn belongs(originals: &BTreeMap<Offset, OriginalSegment>, base: Offset, kind: FileKind) -> bool {
     match kind {
         FileKind::Log => false,
         FileKind::Snapshot => originals.range(..=base).next().is_some(),

@@ -1,8 +1,9 @@
 //! Moves an open log to another log directory of its node (KIP-113).
 //!
-//! The log stays the same [`Log`], with all that it has in memory. Its files are copied to a future directory while it is
-//! written and read (`mirror.rs`). Once little is left, its writes pause, and the copy takes the place of the files
-//! (`switch.rs`). `futures.rs` has the future directories, also those of an earlier run.
+//! The log stays the same [`Log`], and keeps its state in memory. Its files are copied to a future
+//! directory while the log is written and read (`mirror.rs`). Once little is left, its writes
+//! pause, and the copy replaces the files (`switch.rs`). `futures.rs` manages the future
+//! directories, including those of an earlier run.
 //!
 //! Invariants: a log has one task that moves it, and one future directory. A move that fails before the switch leaves the log as
 //! it was. The task ends before the log is closed.
@@ -34,9 +35,10 @@ use switch::switch;
 
 pub(crate) use futures::resume_move;
 
-/// The switch begins once so few bytes are left to copy.
+/// The switch begins once at most this many bytes are left to copy.
 const SWITCH_BYTES_MAX: u64 = 4 << 20;
-/// How long until the next attempt, after a switch that took too long or a lack of file descriptors.
+/// The pause before the next attempt, after a switch that took too long or a lack of file
+/// descriptors.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Limits how fast moves copy, over all shards.
@@ -59,7 +61,7 @@ pub enum MoveError {
     /// The future directory could not be made. The reason was logged.
     #[error("the future replica could not be created")]
     NotBegun,
-    /// The log directory remembers no more replicas that do not exist yet.
+    /// The log directory has reached its limit of assigned replicas that do not exist yet.
     #[error("too many replicas that do not exist are assigned to this log directory")]
     TooManyWishes,
 }
@@ -69,23 +71,24 @@ pub enum MoveError {
 pub struct FutureLog {
     /// The id of its log directory.
     pub directory_id: Uuid,
-    /// Bytes of batches that it has.
+    /// The bytes of batches that the copy has.
     pub bytes: u64,
-    /// Offsets that it lacks. Within a segment, this is estimated from the bytes.
+    /// The number of offsets that the copy lacks. Within a segment, this is estimated from the
+    /// bytes.
     pub lag: i64,
 }
 
 /// The move of a log.
 pub(crate) struct Moving {
-    /// Where the log is to be. Its own directory, if the move is cancelled.
+    /// The target log directory. It is the log's own directory if the move is cancelled.
     to: usize,
-    /// Where its future directory is.
+    /// The log directory that has the future directory.
     made: Option<usize>,
     /// Bytes that are copied, and the offset at which they end.
     copied: (u64, Offset),
-    /// The lowest offset to which the log was truncated since the copy last looked.
+    /// The lowest offset to which the log was truncated since the last pass of the copy.
     truncated: Option<Offset>,
-    /// The switch is near: groups go to their segments.
+    /// Whether the switch is near, so that groups go directly to their segments.
     avoids_journal: bool,
 }
 
@@ -97,7 +100,8 @@ impl OpenLogState {
         }
     }
 
-    /// Whether the log is about to leave its directory, whose journal must not have any of it then.
+    /// Whether the log is about to leave its directory or its shard. The journal must then have
+    /// none of its records.
     pub fn avoids_journal(&self) -> bool {
         self.moving.as_ref().is_some_and(|moving| moving.avoids_journal)
             || !matches!(self.departure, Departure::Stays)
@@ -105,7 +109,8 @@ impl OpenLogState {
 }
 
 impl Store {
-    /// Has a log that is not open yet made in, or moved to, the log directory with this id. It counts until the process ends.
+    /// Assigns a log that is not open yet to the log directory with this id. The log is then
+    /// created there, or moved there. The assignment lasts until the process ends.
     pub fn wish(&self, topic: &str, index: i32, directory_id: Uuid) -> Result<(), MoveError> {
         self.0.take_wish(topic, index);
         let dir = &self.0.config.dirs[self.0.dir_with_id(directory_id)];
@@ -114,8 +119,9 @@ impl Store {
 }
 
 impl Log {
-    /// Moves the log to the log directory with this id, in the background. It replaces a move under way; the log's own directory
-    /// cancels that. The future resolves once the future directory exists. The [`crate::Watcher`] is told of the switch.
+    /// Moves the log to the log directory with this id, in the background. This replaces a running
+    /// move. Naming the log's own directory cancels the move. The future resolves once the future
+    /// directory exists. The [`crate::Watcher`] is told of the switch.
     pub fn move_to(
         &self,
         directory_id: Uuid,
@@ -132,7 +138,7 @@ impl Log {
         }
     }
 
-    /// Its copy in another log directory, while it moves.
+    /// The log's copy in another log directory, while the log moves.
     pub fn future(&self) -> Option<FutureLog> {
         let state = self.0.state.borrow();
         let moving = state.moving.as_ref().filter(|moving| moving.to != self.0.dir())?;
@@ -144,7 +150,7 @@ impl Log {
     }
 }
 
-/// Sets where the log is to be, and starts the task that brings it there.
+/// Sets the log's target directory, and starts the task that moves the log.
 fn begin_move(log: &Rc<OpenLog>, to: usize) -> Result<(), MoveError> {
     if names::future_dir(&log.topic, log.partition.index, 0).is_none() {
         return Err(MoveError::NameTooLong);
@@ -176,18 +182,18 @@ fn begin_move(log: &Rc<OpenLog>, to: usize) -> Result<(), MoveError> {
     Ok(())
 }
 
-/// The move, for its task.
+/// Gives the move's task access to the state of the move.
 fn with_move<T>(log: &OpenLog, change: impl FnOnce(&mut Moving) -> T) -> T {
     change(log.state.borrow_mut().moving.as_mut().expect("only its task ends a move"))
 }
 
-/// Whether the log is still to move to `to`.
+/// Whether the log must still move to `to`.
 fn is_bound_for(log: &OpenLog, state: &OpenLogState, to: usize) -> bool {
     let is_wanted = state.moving.as_ref().is_some_and(|moving| moving.to == to);
     is_wanted && state.writer.is_open() && !log.shard.closed.get()
 }
 
-/// The same as an error: [`StorageError::Closed`] ends a move that nobody wants any more.
+/// Fails with [`StorageError::Closed`] if the log no longer moves to `to`.
 fn must_be_bound_for(log: &OpenLog, to: usize) -> Result<(), StorageError> {
     if !is_bound_for(log, &log.state.borrow(), to) {
         return Err(StorageError::Closed);
@@ -213,7 +219,7 @@ async fn run_moves(log: &Rc<OpenLog>) {
                 error!(log = %from, to = %dir, %error, "move between log directories failed. Remove the cause, then ask for the move again");
             }
         }
-        // The next start goes on with a move that a stop or a failure of the log has ended.
+        // If a shutdown or a failure of the log has ended the move, the next start resumes it.
         let is_failed = matches!(log.state.borrow().writer.status(), LogState::Failed(_));
         if outcome.is_err()
             && !is_failed
@@ -277,7 +283,8 @@ async fn round(
     switch(log, to, name, mirror).await
 }
 
-/// Waits for the other logs of this shard that move to `to`. One after the other, the first ones give their space back early.
+/// Waits for the other logs of this shard that move to `to`. The logs move one at a time, so the
+/// first ones free their space early.
 async fn turn_to_copy(log: &OpenLog, to: usize) -> Result<Permit, StorageError> {
     must_be_bound_for(log, to)?;
     let mut turn = pin!(log.shard.disks[to].receiving.acquire());
@@ -289,7 +296,7 @@ async fn turn_to_copy(log: &OpenLog, to: usize) -> Result<Permit, StorageError> 
     .await
 }
 
-/// Takes the log directory `at` offline if this is a write that failed there.
+/// Takes the log directory `at` offline if the result is a failed write.
 fn in_dir<T>(log: &OpenLog, at: usize, result: Result<T, StorageError>) -> Result<T, StorageError> {
     result.inspect_err(|error| log.shard.fail_dir(at, error))
 }
@@ -300,6 +307,6 @@ enum Round {
     Switched,
     /// There is more to copy.
     Behind,
-    /// The pause was over before the copy was ready.
+    /// The pause of the log reached its limit before the copy was ready.
     TooSlow,
 }

@@ -1,11 +1,13 @@
-//! Puts the future directory of a log in the place of its files.
+//! Replaces the files of a log with its future directory.
 //!
-//! The log's writes and its reads from disk pause. Appends and reads from memory go on. The steps, each on stable storage
-//! before the next: the rest is copied; the checkpoints of the new log directory get the log's offsets; the old directory is
-//! renamed for deletion; the future directory gets the partition's name. So a start finds the old directory, or only a future
-//! one that has everything (`futures.rs`).
+//! The log's writes and its reads from disk pause. Appends and reads from memory continue. Each
+//! step is on stable storage before the next one begins. First, the remaining bytes are copied. The
+//! checkpoints of the new log directory then get the log's offsets. The old directory is renamed
+//! for deletion. Last, the future directory gets the partition's name. So startup finds either the
+//! old directory, or only a complete future directory (`futures.rs`).
 //!
-//! Invariant: the journal of the old log directory has nothing of the log. A replay would bring it back after a move back.
+//! Invariant: the journal of the old log directory has no records of the log. Otherwise a replay
+//! would restore them after the log has moved back.
 
 use std::path::Path;
 use std::pin::pin;
@@ -23,7 +25,8 @@ use crate::dir::Claim;
 use crate::error::{Action, StorageError};
 use crate::log::{LogState, OpenLog};
 
-/// How long the log waits for the copy to be ready. Then it goes on where it is, and the switch is tried later.
+/// How long the log waits for the copy to be ready. After that, the log resumes in its old
+/// directory, and the switch is retried later.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Switches to the future directory `name` in the log directory `to`, if the copy is near enough.
@@ -107,8 +110,8 @@ async fn switch_claimed(
     Ok(Round::Switched)
 }
 
-/// Renames both directories. Where it is unknown which names the disks have, the log goes offline: both are the same then,
-/// so the next start may take either.
+/// Renames both directories. If it is unknown which names are on the disks, the log goes offline.
+/// Both directories have the same records then, so the next start may use either.
 async fn change_names(
     log: &Rc<OpenLog>,
     to: usize,
@@ -132,12 +135,13 @@ async fn change_names(
     if let Err(error) = in_dir(log, to, named) {
         if !is_refused {
             log.go_offline(&error);
-            // With two directories of the partition's name, a start needs the metadata to choose.
+            // If two directories have the partition's name, startup needs the metadata to choose.
             if let Err(error) = new_dir.rename(&new, future).await {
                 warn!(%error, "the partition may be in two log directories now: both have the same records");
             }
         }
-        // Also for a log that is offline: the next start would remove the old files, and the new disk may be lost.
+        // Restore the old name even if the log is offline. Otherwise the next start would remove
+        // the old files, and the new disk may be lost.
         old_dir.rename(&retired, &old).await.inspect_err(|error| log.fail(error))?;
         return Err(error);
     }
@@ -147,12 +151,12 @@ async fn change_names(
     let delay = millis(log.state.borrow().core.config().file_delete_delay_ms);
     log.disk().retired.borrow_mut().push((now().after(delay), retired));
     log.disk().checkpoint_due.set(true);
-    go_on_in(log, to, &new);
+    use_files_at(log, to, &new);
     Ok(())
 }
 
-/// Has the log use its files at `path`. They are flushed, and end with their batches.
-fn go_on_in(log: &Rc<OpenLog>, to: usize, path: &Path) {
+/// Makes the log use the files at `path`. They are flushed, and end with their batches.
+fn use_files_at(log: &Rc<OpenLog>, to: usize, path: &Path) {
     assert!(
         !log.committer().journal.refers_to(log),
         "a log leaves the journal before it leaves its directory"

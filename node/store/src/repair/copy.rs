@@ -1,7 +1,8 @@
 //! Copies the records of a damaged log again, into new segments beside the old ones. The log stays in use meanwhile.
 //!
-//! All replicas of a log that was never compacted have the same batches, so only the damaged segment is copied. Of any other log, all
-//! segments are copied. Each old segment gets a new one with its name, and the batches decide the new indexes.
+//! All replicas of a log that was never compacted have the same batches, so only the damaged
+//! segment is copied. For any other log, all segments are copied. Each old segment gets a new one
+//! with its name, and the batches decide the new indexes.
 
 use flowstone_log::compaction::Span;
 use flowstone_log::repair::{LogCopy, Scope, Source};
@@ -30,7 +31,8 @@ pub(super) struct Attempt {
     pub has_skipped: bool,
     /// The sources, the preferred one first.
     order: Vec<Source>,
-    /// The state behind the copied batches. It tells where each aborted transaction begins.
+    /// The producer state after the copied batches. It has the first offset of each aborted
+    /// transaction.
     producers: ProducerState,
     began: Instant,
     /// The free bytes of the log directory when the attempt began.
@@ -113,7 +115,7 @@ impl<S: Sources> Repair<'_, S> {
     ) -> Result<(), Unrepaired> {
         let log = self.log;
         let path = log.path();
-        // A `*.cleaned` file of an earlier pass would make a start abandon this swap.
+        // A `*.cleaned` file of an earlier pass would make startup abandon this swap.
         discard(&path).await?;
         let pass = Pass::of_repair(log);
         let copied = async {

@@ -13,8 +13,9 @@ use crate::error::{Action, StorageError};
 use crate::shortened::indexed_end;
 
 impl<S: Sources> Repair<'_, S> {
-    /// Overwrites the holes whose exact bytes another replica has. Returns the first offset that needs a new copy instead. If no replica
-    /// answers for a hole, the later ones are still mended, and the error is that of the first.
+    /// Overwrites the holes whose exact bytes another replica has. Returns the first offset that
+    /// needs a new copy instead. If no replica answers for a hole, the later holes are still
+    /// repaired, and the first error is returned.
     pub(super) async fn mend_holes(&mut self, file: &File) -> Result<Option<Offset>, Unrepaired> {
         let indexed = indexed_end(&self.log.path(), self.span.segment.base).await?;
         let mut search = self.search(file, indexed);

@@ -17,13 +17,13 @@ pub trait Sources {
     /// Fetches committed batches from one broker, from the offset `from` on. An error says why
     /// there are none.
     fn fetch(&self, broker: NodeId, from: Offset) -> impl Future<Output = Result<Fetched, String>>;
-    /// Whether no other replica has the record at `offset`. `None` unless all of them tell.
+    /// Whether no other replica has the record at `offset`. `None` unless all replicas answer.
     fn all_lack(&self, _offset: Offset) -> impl Future<Output = Option<bool>> {
         std::future::ready(None)
     }
 }
 
-/// Why each source has given nothing.
+/// Why each source has supplied no batches.
 #[derive(Default)]
 struct Failures {
     lines: Vec<String>,
@@ -111,8 +111,9 @@ impl<S: Sources> Repair<'_, S> {
         Err(failures.into())
     }
 
-    /// The next batches for a copy, from the first of `order` that has some. If that is a broker, it becomes the first. This replica
-    /// does not: it may have values whose tombstones the others have removed.
+    /// The next batches for a copy, from the first source in `order` that has some. If that source
+    /// is a broker, it moves to the front of `order`. This replica never moves to the front,
+    /// because it may have values whose tombstones the other replicas have removed.
     pub(super) async fn next_batches(
         &self,
         copy: &mut LogCopy,

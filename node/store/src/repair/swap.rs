@@ -1,7 +1,8 @@
-//! Puts the segments of a new copy in the place of the old ones. It is the swap of compaction, which each start can finish, also that of
-//! Apache Kafka.
+//! Replaces the old segments with the segments of a new copy. This uses the swap of compaction,
+//! which both Flowstone and Apache Kafka can finish at startup.
 //!
-//! Invariant: before the swap is decided, the log's other files fit the old segments and the new ones.
+//! Invariant: before the swap is committed, the log's other files are valid for both the old and
+//! the new segments.
 
 use std::ops::Range;
 
@@ -71,7 +72,8 @@ impl<S: Sources> Repair<'_, S> {
         let spans = &spans[spans.partition_point(|span| span.end <= start)..];
         let first = spans.first().ok_or(Stop::Outdated)?.segment.base;
         let expired: Vec<_> = attempt.segments.extract_if(.., |it| it.base < first).collect();
-        // The indexes go first. Without the batches, a start would take them for a swap that counts.
+        // Remove the indexes first. Without the `*.log.cleaned` files, startup would treat the
+        // indexes as a committed swap.
         let indexes =
             expired.iter().flat_map(|it| FileKind::ALL.map(|kind| swap_file(it.base, kind)));
         remove(&self.log.path(), &indexes.collect::<Vec<_>>()).await?;
@@ -84,7 +86,8 @@ impl<S: Sources> Repair<'_, S> {
     async fn remove_snapshots(&self, pass: &Pass<'_>, offsets: &Range<Offset>) -> Result<(), Stop> {
         let log = self.log;
         let _step = pass.step().await?;
-        // A recovery must begin at the snapshot behind them, in the next segment, and must know the log start offset.
+        // A recovery must begin at the snapshot after these offsets, in the next segment, and must
+        // know the log start offset.
         log.make_active().await?;
         log.note();
         log.log_dir().checkpoint().await?;

@@ -1,11 +1,14 @@
 //! Removes and cuts a log's files, so that a power cut at any moment leaves a whole log.
 //!
 //! Invariants:
-//! - The recovery point is lowered first, on stable storage: recovery takes a log that ends below it for damaged.
-//! - Segments go from the newest on, each on stable storage before the next: what is left never has a hole.
-//! - Epochs leave their checkpoint after their batches: recovery removes an epoch that is left, but may not find one that is missing.
-//! - Nothing of what belonged to removed batches (indexes, producer snapshots, epochs) is left to be taken for that of
-//!   later ones.
+//! - The recovery point is lowered first, durably, because recovery treats a log that ends below it
+//!   as damaged.
+//! - Segments are removed newest first, and each removal is durable before the next. So the
+//!   remaining log never has a hole.
+//! - Epochs are removed from their checkpoint after their batches. Recovery removes a leftover
+//!   epoch, but may not detect a missing one.
+//! - No index, producer snapshot or epoch of removed batches remains, so none can be mistaken for
+//!   that of later batches.
 
 use std::rc::Rc;
 
@@ -21,8 +24,9 @@ use crate::load::remove;
 use crate::log::OpenLog;
 use crate::retention::retire_file;
 
-/// Leaves on disk what is below `to`; returns the base of the segment that goes on there. Another one than
-/// `rest` has begins where `to` was inside of a batch: its name holds the log's end.
+/// Removes everything from `to` on from the disk. Returns the base offset of the segment that
+/// continues the log. If `to` was inside a batch, that is a new segment and not the one of `rest`.
+/// Its name keeps the log end offset.
 pub(super) async fn cut_to(
     log: &Rc<OpenLog>,
     rest: &Rest,
@@ -64,7 +68,8 @@ pub(super) async fn cut_to(
     }
     make_segment(log, to).await?;
     if rest.active.bytes == 0 {
-        // The segment before it must end with its batches: behind zeros, recovery takes missing offsets for lost ones.
+        // The previous segment must end with its batches. After zeros, recovery treats missing
+        // offsets as lost.
         let before = log.state.borrow().core.sealed_before(segment);
         if let Some(before) = before {
             log.cut_file(before.base, before.bytes).await?;
@@ -74,7 +79,8 @@ pub(super) async fn cut_to(
     Ok(to)
 }
 
-/// Leaves on disk an empty log that goes on at `base`. Its `history` counts once the new segment exists, which comes last.
+/// Leaves an empty log on disk that continues at `base`. Its `history` becomes valid once the new
+/// segment exists, which is created last.
 pub(super) async fn remove_all(
     log: &Rc<OpenLog>,
     base: Offset,
@@ -82,7 +88,7 @@ pub(super) async fn remove_all(
     history: Option<&History>,
 ) -> Result<(), StorageError> {
     let dir = log.log_dir();
-    // What is left on the way ends at or behind this offset, or has no segment.
+    // After each step, the remaining log ends at or after this offset, or has no segment.
     let (start, holding, has_remote_part) = {
         let state = log.state.borrow();
         let start = state.core.start().min(state.writer.ends().flushed());
@@ -104,7 +110,8 @@ pub(super) async fn remove_all(
     let mut others = named(others);
     others.extend([names::EPOCHS, names::TIERED].map(str::to_owned));
     others.extend(log.state.borrow().cleaning.outdated_file(Offset::ZERO));
-    // No batch tells the epochs and producers of a remote part, so they stay as long as a segment does.
+    // No batch has the epochs and producers of a remote part, so their files stay as long as any
+    // segment stays.
     let snapshot = names::segment_file(holding, FileKind::Snapshot);
     let of_remote = [names::EPOCHS, names::TIERED, &snapshot];
     let (last, others): (Vec<_>, Vec<_>) =
@@ -131,8 +138,9 @@ async fn remove_segment(log: &OpenLog, base: Offset) -> Result<(), StorageError>
     remove(&log.path(), &[names::segment_file(base, FileKind::Log)]).await
 }
 
-/// Removes the only segment by way of another name, which the next tick removes. A start after a kill finds that name, and flushes the directory when it
-/// removes it. It does not flush an empty directory, so a later power cut would bring the segment back.
+/// Removes the only segment by renaming it, and the next tick removes the renamed file. After a
+/// kill, startup finds that file, removes it and flushes the directory. Startup does not flush an
+/// empty directory, so without the rename, a later power cut would bring the segment back.
 async fn remove_last_segment(log: &OpenLog, base: Offset) -> Result<(), StorageError> {
     log.shard.forget_file(log.id, base);
     retire_file(log, base, FileKind::Log, now()).await?;

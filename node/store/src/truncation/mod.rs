@@ -1,12 +1,14 @@
 //! Removes a log's newest batches, or all of them, because its leader does not have them.
 //!
-//! Separate because everybody else who works on a log stands back for it. The steps: what stays is brought to its segments;
-//! its records in the journal are made void; the recovery point is lowered; files are removed and cut, the newest first; then memory
-//! follows. A crash at any moment leaves the log whole up to some offset that is not below the new end. `rest.rs` finds
-//! what stays, `files.rs` changes the disk.
+//! This module is separate because all other tasks of a log wait for a truncation. First, the
+//! batches that stay are written to their segments. The log's records in the journal are made void.
+//! The recovery point is lowered. Files are removed and cut, the newest first. Last, the state in
+//! memory is updated. A crash at any moment leaves the log whole up to some offset that is not
+//! below the new end. `rest.rs` finds what stays, and `files.rs` changes the disk.
 //!
-//! Invariants: once a truncation is over, no crash brings back what it removed. From the call on, nothing above the new end
-//! is served or reported. What lacks only space or file descriptors is tried until it succeeds.
+//! Invariants: Once a truncation is over, no crash restores the removed records. From the call on,
+//! nothing above the new end is served or reported. A step that lacks only space or file
+//! descriptors is retried until it succeeds.
 
 mod files;
 mod rest;
@@ -28,65 +30,67 @@ use crate::log::{Log, OpenLog};
 use crate::tail::Tail;
 use crate::tasks::Guard;
 
-/// How long until a step that found no space or no file descriptor is tried again.
+/// The pause before a step that found no space or no file descriptor is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// The truncations of a log. One task performs them in order.
 #[derive(Default)]
 pub(crate) struct Truncations {
-    /// Those that have not begun, each with its caller.
+    /// The truncations that have not begun, each with its caller.
     asked: VecDeque<(Aim, Sender<Result<(), StorageError>>)>,
     /// The lowest end that was asked for.
     bound: Option<Offset>,
     has_failed: bool,
-    /// The epoch that is to begin at the new end.
+    /// The leader epoch that begins at the new end.
     epoch: Option<LeaderEpoch>,
 }
 
 impl Truncations {
-    /// Whether one was asked for and is not done. Appends are refused meanwhile.
+    /// Whether a truncation was requested and is not done. Appends are refused meanwhile.
     pub const fn is_cutting(&self) -> bool {
         self.bound.is_some()
     }
 
-    /// Whether the files may hold less than the log knows of.
+    /// Whether a truncation has failed, so that the files may hold less than the state in memory.
     pub const fn has_failed(&self) -> bool {
         self.has_failed
     }
 
-    /// As much of what is below `end` as stays.
+    /// Limits `end` to the lowest end that was requested.
     pub fn bound(&self, end: Offset) -> Offset {
         self.bound.map_or(end, |bound| end.min(bound))
     }
 }
 
-/// What a log has in tiered storage, and the state of its producers at the end of that.
+/// The part of a log in tiered storage, and the producer state at the end of that part.
 type History = (RemotePart, ProducerState);
 
-/// What a truncation leaves.
+/// Which records a truncation keeps.
 enum Aim {
-    /// What is below this offset.
+    /// The records below this offset.
     Below(Offset),
-    /// Nothing. The log goes on at `base`.
+    /// No records. The log continues at `base`.
     Nothing { base: Offset, log_start: Offset },
-    /// No local records. The log goes on behind records in tiered storage.
+    /// No local records. The log continues after its records in tiered storage.
     Behind(Box<History>),
 }
 
 impl Log {
-    /// Truncates the log to `to`: the batch that holds it goes, and all behind it; and every epoch that begins there or
-    /// later, even if the log ends before `to` already (KAFKA-10706). Producer state becomes that of the batches that
-    /// stay. Below the log's start, the log begins anew, empty.
+    /// Truncates the log to `to`. The batch that holds `to` is removed, with all later batches.
+    /// Every epoch that begins at `to` or later is removed too, even if the log already ends before
+    /// `to` (KAFKA-10706). The producer state is rebuilt for the remaining batches. If `to` is
+    /// below the log start offset, the log restarts empty at `to`.
     ///
-    /// From the call on, nothing above `to` is served or reported as durable, and appends are refused as on a full disk.
-    /// Once it returns, appends may follow, and nothing that was removed comes back after a crash. It goes on where the
-    /// future is dropped. After an error the log is offline.
+    /// From the call on, nothing above `to` is served or reported as durable, and appends are
+    /// refused as on a full disk. Once this returns, appends may follow, and nothing that was
+    /// removed comes back after a crash. The truncation continues if the future is dropped. After
+    /// an error the log is offline.
     pub fn truncate(&self, to: Offset) -> impl Future<Output = Result<(), StorageError>> + use<> {
         begin(&self.0, Aim::Below(to))
     }
 
-    /// Removes everything, and has the next batch begin at `base`. The log starts at `log_start`, which may be inside of
-    /// that batch. The rest is as for [`Log::truncate`].
+    /// Removes everything, so that the next batch begins at `base`. The log starts at `log_start`,
+    /// which may be inside that batch. Otherwise this behaves like [`Log::truncate`].
     pub fn start_at(
         &self,
         base: Offset,
@@ -95,8 +99,9 @@ impl Log {
         begin(&self.0, Aim::Nothing { base, log_start })
     }
 
-    /// Removes everything, and continues behind `part`, where the producers had this state. A crash leaves all of that, or none
-    /// of it. The rest is as for [`Log::truncate`].
+    /// Removes everything, and continues at the end of `part`. `producers` is the producer state at
+    /// that offset. A crash leaves all of the new state, or none of it. Otherwise this behaves like
+    /// [`Log::truncate`].
     pub fn start_behind(
         &self,
         part: RemotePart,
@@ -105,8 +110,9 @@ impl Log {
         begin(&self.0, Aim::Behind(Box::new((part, producers))))
     }
 
-    /// A leader epoch begins at the log's end, though no batch is in it yet: a follower that knows it must find where to
-    /// truncate (KIP-279). During a truncation it begins at the new end.
+    /// Begins a leader epoch at the log's end, although the epoch has no batch yet. A follower that
+    /// knows the epoch must be able to find where to truncate (KIP-279). During a truncation, the
+    /// epoch begins at the new end.
     pub fn begin_epoch(&self, epoch: LeaderEpoch) {
         let mut state = self.0.state.borrow_mut();
         if state.truncations.is_cutting() {
@@ -147,7 +153,7 @@ async fn perform_all(log: Rc<OpenLog>, suspended: impl Future<Output = Guard>) {
             log.state.borrow_mut().truncations.has_failed = true;
             log.fail(error);
         }
-        let _ = done.send(result); // The caller may have gone on.
+        let _ = done.send(result); // The caller may have stopped waiting.
     }
     let mut state = log.state.borrow_mut();
     state.truncations.bound = None;
@@ -178,28 +184,29 @@ async fn perform(log: &Rc<OpenLog>, aim: Aim) -> Result<(), StorageError> {
     match aim {
         Aim::Below(to) if to >= start.max(first) => {
             tracing::info!(log = %log.path().display(), from = %end, %to, "truncating the log");
-            let _exclusive = take_alone(log, to).await?;
+            let _exclusive = take_exclusively(log, to).await?;
             end_at(log, to).await
         }
         Aim::Below(base) | Aim::Nothing { base, .. } => {
             let log_start = if let Aim::Nothing { log_start, .. } = aim { log_start } else { base };
             tracing::info!(log = %log.path().display(), %start, %end, %base, %log_start, "truncating the log fully and starting at a new offset");
-            let _exclusive = take_alone(log, Offset::ZERO).await?;
+            let _exclusive = take_exclusively(log, Offset::ZERO).await?;
             begin_anew(log, base, log_start, None).await
         }
         Aim::Behind(history) => {
             let base = history.0.end;
             let log_start = history.0.start;
             tracing::info!(log = %log.path().display(), %end, %base, %log_start, "truncating the log fully and continuing behind its records in tiered storage");
-            let _exclusive = take_alone(log, Offset::ZERO).await?;
+            let _exclusive = take_exclusively(log, Offset::ZERO).await?;
             begin_anew(log, base, log_start, Some(history)).await
         }
     }
 }
 
-/// Drops what waits for its write from the batch that holds `to` on, and brings the rest to its segments. Returns
-/// when nobody else works on the log, and a replay of the journal brings nothing of it.
-async fn take_alone(log: &Rc<OpenLog>, to: Offset) -> Result<Guard, StorageError> {
+/// Drops the queued batches from the one that holds `to` on, and writes the others to their
+/// segments. Returns when no other task works on the log, and a replay of the journal would restore
+/// nothing of it.
+async fn take_exclusively(log: &Rc<OpenLog>, to: Offset) -> Result<Guard, StorageError> {
     log.state.borrow_mut().outdate_copy(to);
     drop_waiting(log, to);
     insist(log, async || log.bring_to_stable_storage().await).await?;
@@ -222,12 +229,13 @@ async fn take_alone(log: &Rc<OpenLog>, to: Offset) -> Result<Guard, StorageError
 fn drop_waiting(log: &OpenLog, to: Offset) {
     let mut state = log.state.borrow_mut();
     let dropped = state.writer.drop_queued(to);
-    let dropped = dropped.min(state.room_waiting); // On a full disk they are in no room.
+    let dropped = dropped.min(state.room_waiting); // A full disk has released their bytes.
     state.room_waiting -= dropped;
     log.room(&state).give(dropped);
 }
 
-/// Does a step until it lacks nothing that may come back, or until the store shuts down. It may use the reserve.
+/// Retries a step while space, file descriptors or memory are short, until the store shuts down.
+/// The step may use the reserve.
 pub async fn insist<T>(
     log: &OpenLog,
     step: impl AsyncFn() -> Result<T, StorageError>,
@@ -252,7 +260,8 @@ async fn end_at(log: &Rc<OpenLog>, to: Offset) -> Result<(), StorageError> {
     assert!(log.tasks.has(Activity::Exclusive), "no other task uses the files of a truncation");
     let rest = insist(log, async || rest::find(log, to).await).await?;
     if rest.end < to && rest.end <= log.state.borrow().core.start() {
-        // The only batch that could be read held `to`. What is below the start must not be looked into for it.
+        // The only readable batch held `to`. The batches below the log start must not be read
+        // instead.
         return begin_anew(log, to, to, None).await;
     }
     let base = insist(log, async || files::cut_to(log, &rest, to).await).await?;
@@ -264,9 +273,9 @@ async fn end_at(log: &Rc<OpenLog>, to: Offset) -> Result<(), StorageError> {
     let bytes = rest.active.bytes;
     let is_made = rest.is_made;
     state.core.truncate(to, rest.active, rest.producers);
-    // An epoch of which only the batch that held `to` was here goes with it.
+    // An epoch whose only batch here held `to` is removed with that batch.
     state.core.epochs.truncate_from_end(rest.end);
-    state.core.epochs.mark_dirty(); // A segment that ended was to store them, and perhaps goes unstored.
+    state.core.epochs.mark_dirty(); // The segment that was to store the epochs may be gone.
     let mut cursor = Cursor::at(segment, bytes, is_made);
     if base != segment {
         let sealed = state.core.begin_segment(wall_clock());
@@ -274,7 +283,7 @@ async fn end_at(log: &Rc<OpenLog>, to: Offset) -> Result<(), StorageError> {
         cursor = Cursor::at(base, 0, true);
     }
     if !state.sealing.is_empty() {
-        state.core.epochs.mark_dirty(); // With those segments, older ones are stored.
+        state.core.epochs.mark_dirty(); // Those segments store older epochs.
     }
     state.tail.end_at(to);
     state.writer.truncated(to, cursor);

@@ -1,4 +1,5 @@
-//! What a truncation leaves of a log: read from its files, which nobody changes meanwhile.
+//! Finds the state that remains after a truncation. It is read from the log's files, which no other
+//! task changes meanwhile.
 
 use std::rc::Rc;
 
@@ -15,19 +16,20 @@ use crate::producers::Files;
 use crate::scan::SegmentScan;
 use crate::transactions;
 
-/// What is below the new end.
+/// The state of the log below the new end.
 pub(super) struct Rest {
-    /// What stays of the segment that held the new end.
+    /// The remaining part of the segment that held the new end.
     pub active: Active,
     /// Whether that segment has a file.
     pub is_made: bool,
-    /// The offset after the last batch that stays; below the new end where that was inside of a batch.
+    /// The offset after the last remaining batch. It is below the new end if that end was inside a
+    /// batch.
     pub end: Offset,
     pub producers: ProducerState,
 }
 
 /// What is known of a segment without reading it.
-struct Known {
+struct KnownIndexes {
     indexes: (OffsetIndex, TimeIndex),
     aborted: TransactionIndex,
     /// Largest timestamp of its first batch.
@@ -50,7 +52,8 @@ pub(super) async fn find(log: &Rc<OpenLog>, to: Offset) -> Result<Rest, StorageE
     Ok(Rest { active, is_made, end, producers })
 }
 
-/// Where the gap begins, if `offset` is in one between two segments. A segment that cannot be read counts as having no gap.
+/// The start of the gap, if `offset` is in a gap between two segments. An unreadable segment counts
+/// as having no gap.
 pub(super) async fn gap_before(log: &Rc<OpenLog>, offset: Offset) -> Option<Offset> {
     let located = log.state.borrow().core.locate(offset);
     if located.next.is_none() || located.base >= offset {
@@ -70,7 +73,7 @@ async fn below(
     let mut active = Active::new(base, wall_clock());
     let mut end = base;
     if bytes > 0 {
-        let Known { indexes, aborted, first } = known(log, base, bytes).await?;
+        let KnownIndexes { indexes, aborted, first } = known(log, base, bytes).await?;
         let first = if let Some(first) = first {
             first
         } else {
@@ -105,8 +108,8 @@ async fn scan(
     Ok(SegmentScan::open(file, log.log_path(base), scanner))
 }
 
-/// Adds the batches below `to` that `segment` lacks; returns the offset after the last of them. `None` where
-/// something else is there.
+/// Adds the batches below `to` that `segment` lacks. Returns the offset after the last of them, or
+/// `None` if the file does not have the expected batches.
 async fn fill(
     log: &OpenLog,
     segment: &mut Active,
@@ -128,7 +131,7 @@ async fn fill(
     Ok((scan.ended().1 == bytes).then_some(end))
 }
 
-async fn known(log: &Rc<OpenLog>, base: Offset, bytes: u64) -> Result<Known, StorageError> {
+async fn known(log: &Rc<OpenLog>, base: Offset, bytes: u64) -> Result<KnownIndexes, StorageError> {
     let (next, has_aborted) = {
         let state = log.state.borrow();
         let active = state.core.active();
@@ -136,11 +139,11 @@ async fn known(log: &Rc<OpenLog>, base: Offset, bytes: u64) -> Result<Known, Sto
             let indexes = (active.index.clone(), active.times.clone());
             let aborted = active.aborted.clone();
             let first = active.first_timestamp;
-            return Ok(Known { indexes, aborted, first });
+            return Ok(KnownIndexes { indexes, aborted, first });
         }
         if let Some(sealed) = state.sealing.get(&base) {
             let indexes = (sealed.index.clone(), sealed.times.clone());
-            return Ok(Known { indexes, aborted: sealed.aborted.clone(), first: None });
+            return Ok(KnownIndexes { indexes, aborted: sealed.aborted.clone(), first: None });
         }
         let has_aborted = state.core.with_aborted(base).any(|segment| segment.base == base);
         (state.core.locate(base).next, has_aborted)
@@ -152,13 +155,13 @@ async fn known(log: &Rc<OpenLog>, base: Offset, bytes: u64) -> Result<Known, Sto
     };
     let indexes = match log.indexes(base, bytes).await {
         Ok(stored) => (stored.index.clone(), stored.times.clone()),
-        // All of the segment is read.
+        // Without indexes, the whole segment is read.
         Err(_) => (OffsetIndex::new(base), TimeIndex::new(base)),
     };
-    Ok(Known { indexes, aborted, first: None })
+    Ok(KnownIndexes { indexes, aborted, first: None })
 }
 
-/// Producer state as the files have it at `at`.
+/// The producer state at `at`, read from the log's files.
 pub(crate) async fn producers_at(log: &OpenLog, at: Offset) -> Result<ProducerState, StorageError> {
     let files = segment_files(&log.path()).await?.into_iter();
     let mut snapshots: Vec<Offset> =
