@@ -1,4 +1,5 @@
-//! The brokers that clients are told of, each with its address on the listener that the client has used.
+//! The brokers that are advertised to clients, each with its address on the listener that the
+//! client has used.
 
 use flowstone_base::node::{Endpoint, Node};
 use flowstone_controller::is_online_among;
@@ -62,7 +63,7 @@ impl<'a> Replicas<'a> {
         Some(self.listening[at].1)
     }
 
-    /// The leader, or why these clients have none.
+    /// The partition's leader, or the error if these clients cannot reach one.
     #[inline]
     pub fn leader(&self, partition: &Partition) -> Result<NodeId, ErrorCode> {
         let leader = partition.leader;
@@ -75,7 +76,8 @@ impl<'a> Replicas<'a> {
         }
     }
 
-    /// The replicas that these clients cannot use. Those of a broker that is shutting down still serve.
+    /// The replicas that these clients cannot use. The replicas of a broker that is shutting down
+    /// still serve.
     pub fn offline(&self, partition: &Partition) -> impl Iterator<Item = NodeId> {
         let replicas =
             partition.replicas.iter().copied().zip(partition.directories.iter().copied());

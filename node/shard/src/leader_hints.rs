@@ -1,4 +1,5 @@
-//! Tells a client which broker leads a partition, in the answer of one that does not (KIP-951).
+//! Tells a client which broker leads a partition, in the response of a broker that does not lead it
+//! (KIP-951).
 
 use crate::brokers::{self, Reachable};
 use flowstone_base::node::Node;
@@ -13,7 +14,7 @@ pub struct LeaderHints<'a> {
     image: Arc<Image>,
     /// The listener of the client.
     listener: &'static str,
-    /// The leaders that were named. Each is told once.
+    /// The leaders that the response names, each only once.
     pub leaders: BTreeMap<NodeId, Reachable>,
 }
 

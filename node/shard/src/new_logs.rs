@@ -12,23 +12,24 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long after an image requests wait for its new logs. The next requests of their connections wait too.
+/// How long requests wait for the new logs of an image, from the arrival of that image. The next
+/// requests of their connections wait too.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// What one shard knows of the new partitions of all shards.
 #[derive(Default)]
 pub struct NewLogs {
-    /// The end of the wait. `None` once that has passed.
+    /// The end of the wait. `None` once that time has passed.
     until: Cell<Option<Instant>>,
     /// The image that lacks the new partitions.
     before: Cell<Option<Arc<Image>>>,
-    /// Tells when this shard has opened a log, or has failed to.
+    /// Notified when this shard has opened a log, or has failed to open one.
     pub opened: Notify,
 }
 
 impl NewLogs {
-    /// Notes a new image. `before` is the previous image if the new one has more partitions. The logs of earlier images are
-    /// open by now, or have had their time.
+    /// Notes a new image. `before` is the previous image if the new one has more partitions. The
+    /// logs of earlier images are open by now, or their wait is over.
     pub fn follow(&self, before: Option<Arc<Image>>) {
         self.until.set(before.is_some().then(|| now().after(WAIT_MAX)));
         self.before.set(before);
@@ -40,7 +41,8 @@ impl NewLogs {
         self.until.get().is_some()
     }
 
-    /// Those of `ids` that are new in `image` and that broker `me` leads, each with the end of the wait.
+    /// The partitions among `ids` that are new in `image` and that broker `me` leads, each with the
+    /// end of the wait.
     pub fn among(
         &self,
         image: &Image,

@@ -20,19 +20,20 @@ use std::rc::Rc;
 type Answered<R> = Option<Result<R, Refusal>>;
 /// An item for a partition. The first field is the place of its answer: topic and partition within the request.
 type Sent<T> = ((usize, usize), PartitionId, T);
-/// The same on the shard that owns the partition.
+/// As [`Sent`], after the owning shard has looked up the partition.
 type Arrived<T> = ((usize, usize), Result<Rc<Partition>, Refusal>, T);
 
-/// Partitions of one request that a shard waits for at once. Each has a task.
+/// The most partitions of one request that a shard waits for at once. Each has a task.
 const TASKS_AT_ONCE: usize = 1000;
-/// The clock is read once for so many partitions, because most take less time than that.
+/// The clock is read once for this many partitions, because most partitions take less time than
+/// reading the clock.
 const PARTITIONS_PER_CLOCK: usize = 16;
 
-/// A shard passes work for all shards on to at most this many.
+/// A shard forwards work for all shards to at most this many shards.
 const FAN_OUT: usize = 4;
 
-/// Runs `work` on these shards. Each part of them gets it through its first shard, so no shard sends or receives more messages
-/// on a larger host.
+/// Runs `work` on these shards. They are divided into ranges, and the first shard of each range
+/// forwards the work. So no shard sends or receives more messages on a larger host.
 fn spread<T, F, W>(
     shard: Rc<Shard>,
     shards: Range<usize>,
@@ -68,7 +69,7 @@ where
     })
 }
 
-/// Finds partitions of this shard. They stay on it until their work is done.
+/// Finds partitions of this shard. They stay on this shard until their work is done.
 fn find_all<T>(shard: &Shard, items: Vec<Sent<T>>) -> Vec<Arrived<T>> {
     let find = |(place, id, item)| (place, shard.replicas.for_reading(id), item);
     items.into_iter().map(find).collect()
@@ -171,7 +172,8 @@ impl Shard {
         spread(Rc::clone(self), 0..self.mail.count(), work).await
     }
 
-    /// The same for work that must see each partition once. If partitions move meanwhile, it is repeated once, and then no move begins.
+    /// As `on_all`, for work that must see each partition exactly once. If partitions move
+    /// meanwhile, the work is repeated once, while no move may begin.
     pub async fn survey<T, F, W>(self: &Rc<Self>, work: W) -> Vec<T>
     where
         T: Send + 'static,
@@ -256,9 +258,9 @@ impl Shard {
         self.on_owners(new, wait).await;
     }
 
-    /// Runs `work` for each partition that a request names, on the shard that owns it, with one hop to each
-    /// owner. All of them go on at once. The results have the order of the request. A partition that does not exist is
-    /// refused.
+    /// Runs `work` for each partition that a request names, on the shard that owns it, with one hop
+    /// to each owner. All partitions are worked on at once. The results have the order of the
+    /// request. A partition that does not exist is refused.
     pub async fn scatter<N, T, R, F, W>(
         self: &Rc<Self>,
         topics: impl Iterator<Item = (N, Vec<(Result<PartitionId, Refusal>, T)>)>,

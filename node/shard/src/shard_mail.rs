@@ -14,8 +14,8 @@ use std::time::Duration;
 /// Work that runs on the shard that it is sent to.
 pub type Job<S> = Box<dyn FnOnce(&Rc<S>) + Send>;
 
-/// Maximum number of jobs that wait for one shard: those of 16 other shards with 64 connections and 16 requests
-/// in flight on each. Beyond that the senders wait.
+/// Maximum number of jobs that wait for one shard. This is enough for 16 other shards with 64
+/// connections and 16 requests in flight on each. Beyond that the senders wait.
 pub const MAILBOX_JOBS_MAX: usize = 16_384;
 
 /// How long a sender waits before it tries a full mailbox again.
@@ -53,7 +53,7 @@ impl<S: 'static> ShardMail<S> {
         self.messages.get()
     }
 
-    /// Counts one of them.
+    /// Counts a job that was sent or received.
     pub fn count_message(&self) {
         self.messages.set(self.messages.get() + 1);
     }

@@ -1,4 +1,5 @@
-//! Lets other clients of the shard be served during a request with many short steps, which can take long together.
+//! Lets the shard serve other clients during a request with many short steps, which can take long
+//! together.
 
 use flowstone_runtime::{now, yield_now};
 use flowstone_types::Instant;

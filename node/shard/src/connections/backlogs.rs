@@ -1,8 +1,10 @@
-//! Limits the bytes of requests that wait in the kernel's receive buffers. A cgroup counts them.
+//! Limits the bytes of requests that wait in the kernel's receive buffers. Those bytes count
+//! against a cgroup's memory limit.
 //!
-//! The kernel enlarges the buffer of a busy producer to megabytes. That fills a long link, and takes no memory while the node keeps
-//! up. Once the sockets of a shard hold too much together, those above an even part get smaller buffers, until they have no backlog.
-//! A buffer shrinks only while it is full, so the kernel keeps what it has offered to take.
+//! The kernel enlarges the buffer of a busy producer to megabytes. Such a buffer keeps a long link
+//! busy, and takes no memory while the node keeps up. Once the sockets of a shard hold too much
+//! together, the sockets above an equal share get smaller buffers, until they have no backlog. A
+//! buffer shrinks only while it is full, so the kernel keeps the bytes that it has offered to take.
 
 use flowstone_runtime::turn_began;
 use flowstone_transport::Stream;
@@ -13,9 +15,11 @@ use std::time::Duration;
 
 /// No buffer is made smaller than this. With Kafka's default of `socket.receive.buffer.bytes`, Linux allows 200 KiB.
 const BUFFER_BYTES_MIN: u64 = 256 << 10;
-/// A socket with more unread bytes has a backlog. A full buffer of the smallest size has more.
+/// A socket with more unread bytes than this has a backlog. A full buffer of the smallest size is
+/// above this value.
 const BACKLOG_BYTES_MIN: u64 = BUFFER_BYTES_MIN / 4;
-/// A socket is measured after each so many bytes of requests. The kernel enlarges a buffer only as it is read.
+/// A socket is measured again after this many bytes of requests. The kernel enlarges a buffer only
+/// while the buffer is read.
 const MEASURE_AFTER_BYTES: usize = 256 << 10;
 /// A socket gets its buffer back after this time without a backlog.
 const RESTORE_AFTER: Duration = Duration::from_secs(10);
@@ -34,12 +38,12 @@ impl Backlogs {
         self.limit.set(bytes);
     }
 
-    /// Their sum.
+    /// The sum of all backlogs.
     pub fn bytes(&self) -> u64 {
         self.bytes.get()
     }
 
-    /// The size of each buffer, if the sockets hold too much.
+    /// The size limit of each buffer, if the sockets hold too much.
     fn buffer_bytes_max(&self) -> Option<u64> {
         let even = || BUFFER_BYTES_MIN.max(self.limit.get() / self.sockets.get());
         (self.bytes.get() > self.limit.get()).then(even)
@@ -52,14 +56,14 @@ pub struct Backlog {
     bytes: Cell<u64>,
     /// Bytes of requests until the next measurement.
     countdown: Cell<usize>,
-    /// Whether it has received enough for a large buffer.
+    /// Whether the socket has received enough to have a large buffer.
     is_busy: Cell<bool>,
-    /// While its buffer is limited: when it last had a backlog.
+    /// While the socket's buffer is limited: when the socket last had a backlog.
     limited: Cell<Option<Instant>>,
 }
 
 impl Backlog {
-    /// An empty one, which counts in `all`.
+    /// An empty backlog, which counts in `all`.
     pub fn new(all: &Rc<Backlogs>) -> Self {
         Self {
             all: Rc::clone(all),
@@ -70,7 +74,7 @@ impl Backlog {
         }
     }
 
-    /// Notes that a request of so many bytes was read.
+    /// Notes that a request of `bytes` was read.
     #[inline]
     pub fn received(&self, socket: &Stream, bytes: usize) {
         self.countdown.update(|left| left.saturating_sub(bytes));
@@ -81,7 +85,8 @@ impl Backlog {
         }
     }
 
-    /// Measures the backlog, and limits or restores the socket's buffer. The socket is empty unless it `may_have_more`.
+    /// Measures the backlog, and limits or restores the socket's buffer. The socket counts as empty
+    /// unless `may_have_more` is set.
     pub fn measure(&self, socket: &Stream, may_have_more: bool) {
         let unread = if may_have_more && self.is_busy.get() { socket.arrived_bytes() } else { 0 };
         let bytes = Some(unread as u64).filter(|it| *it > BACKLOG_BYTES_MIN).unwrap_or(0);
@@ -99,7 +104,7 @@ impl Backlog {
         }
     }
 
-    /// Gives the socket its buffer back, if that is limited.
+    /// Restores the socket's buffer, if it is limited.
     pub fn restore(&self, socket: &Stream) {
         if self.limited.take().is_some() {
             socket.restore_receive_buffer();

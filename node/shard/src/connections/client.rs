@@ -26,18 +26,20 @@ const ADMIN_CLIENT_ID: &str = "__admin_client";
 
 /// After this many uses of partitions, the client's shard is chosen and counting starts again.
 const AFFINITY_TOUCHES: u32 = 64;
-/// The connection moves if at least so many eighths of them were for one other shard.
+/// The connection moves if at least this many eighths of those uses were for one other shard.
 const MOVE_EIGHTHS: u32 = 6;
-/// It returns to its first shard if fewer eighths were for its present one.
+/// The connection returns to its first shard if fewer than this many eighths of those uses were for
+/// its current shard.
 const STAY_EIGHTHS: u32 = 5;
-/// A larger request or response costs much more than a message to another shard.
+/// A larger request or response costs much more than a message to another shard, so it keeps its
+/// connection from moving.
 const MOVE_BYTES_MAX: usize = 128 << 10;
 
-/// A connection's client. The fields of its [`Identity`] read as its own: `client.principal`.
+/// A connection's client. It dereferences to its [`Identity`], which gives `client.principal`.
 pub struct Client {
-    /// Who it is.
+    /// The client's identity.
     pub identity: Identity,
-    /// What other shards can see of it.
+    /// The state of the client that other shards can see.
     pub entry: Arc<Entry>,
     /// Whether a request has found that this node is not the active controller any more.
     pub met_no_controller: Cell<bool>,
@@ -45,23 +47,25 @@ pub struct Client {
     pub has_joined_group: Cell<bool>,
     /// When the connection last got NOT_LEADER_OR_FOLLOWER.
     pub last_refusal: LastRefusal,
-    /// When it last sent a Produce.
+    /// When the client last sent a Produce.
     pub produced_at: Cell<Option<Instant>>,
-    /// Its clone of the node's `acks_0_producers`, once it has sent a Produce with `acks=0`.
+    /// A clone of the node's `acks_0_producers`, once the client has sent a Produce with `acks=0`.
     pub sends_acks_0: OnceCell<Arc<()>>,
-    /// For how long its last request waited in the socket.
+    /// How long the last request waited in the socket.
     pub queued_nanos: u64,
-    /// Whether it waits for the answers to its offset commits.
+    /// Whether the client waits for the responses to its offset commits.
     pub commit_pace: CommitPace,
-    /// The connection is closed after this response, so that the client asks another broker for metadata.
+    /// Whether the connection is closed after this response, so that the client asks another broker
+    /// for metadata.
     pub is_sent_away: Cell<bool>,
     /// Its quotas.
     pub limits: Limits,
-    /// The API key of the request before its last one.
+    /// The API key of the request before the last one.
     previous_key: i16,
     uses: Uses,
     affinity: Cell<Affinity>,
-    /// The shard that the listener has chosen for it, once that matters.
+    /// The shard that the listener has chosen for the connection. It is set when a move is first
+    /// considered.
     first_shard: OnceCell<usize>,
     /// For a follower: the generation of the partitions' owners at its last fetch.
     followed_in: Option<u64>,
@@ -110,12 +114,13 @@ struct Affinity {
     of_candidate: u32,
     lead: u32,
     stays: bool,
-    /// The next request that uses partitions decides alone.
+    /// Whether the next request that uses partitions decides alone.
     is_urgent: bool,
 }
 
 impl Client {
-    /// Logs why its connection is closed. The reason may have a text of the client, which must not start a line of the log.
+    /// Logs why the client's connection is closed. The reason may contain text from the client,
+    /// which must not start a new line in the log.
     pub fn warn_of_close(&self, log: &PeerLog, why: &dyn Display) {
         log.line(|left_out| {
             let peer = self.address;
@@ -149,14 +154,15 @@ impl Client {
         }
     }
 
-    /// When its last request arrived, whose handler `began` then.
+    /// When the last request arrived. `began` is when its handler began.
     pub const fn arrived(&self, began: Instant) -> Instant {
         Instant(began.0.saturating_sub(self.queued_nanos))
     }
 
     /// Notes the header of a request.
     pub fn asks(&mut self, header: &RequestHeader) {
-        // A copy: `header.client_id` is a slice of the frame and would keep all of it in memory.
+        // The id is copied, because `header.client_id` is a slice of the frame and would keep the
+        // whole frame in memory.
         let is_first = self.previous_key < 0;
         if is_first || self.id != header.client_id {
             self.id = header.client_id.as_deref().map(string);
@@ -168,7 +174,7 @@ impl Client {
         self.previous_key = self.asked.replace((header.api as i16, header.correlation_id)).0;
     }
 
-    /// The API of the request before its last one.
+    /// The API of the request before the last one.
     pub const fn previous_api(&self) -> Option<Api> {
         Api::from_key(self.previous_key)
     }
@@ -189,7 +195,7 @@ impl Client {
         flowstone_state_memory::Sender::client(&self.principal, self.address)
     }
 
-    /// Counts the bytes that it has produced to a topic, or consumed from it.
+    /// Counts the bytes that the client has produced to a topic, or consumed from that topic.
     pub fn count_use(
         &self,
         users: &Users,
@@ -203,7 +209,7 @@ impl Client {
             .count(users, (topic, is_producer), bytes, now, || self.entry.as_user(is_producer));
     }
 
-    /// Whether it calls itself the admin client of a broker.
+    /// Whether the client's id is that of a broker's admin client.
     pub fn is_admin(&self) -> bool {
         self.id.as_deref() == Some(ADMIN_CLIENT_ID)
     }
@@ -230,23 +236,25 @@ impl Client {
         self.affinity.update(|affinity| Affinity { stays: true, ..affinity });
     }
 
-    /// The same, if a request or a response with so many bytes is large.
+    /// Calls [`Client::stay`] if a request or a response of `bytes` is large.
     pub fn transfers(&self, bytes: usize) {
         if bytes > MOVE_BYTES_MAX {
             self.stay();
         }
     }
 
-    /// Notes a fetch of a follower. Its partitions usually share a shard here too, and producers wait for each of its hops. So
-    /// its shard is chosen after its first fetch, and again once the `generation` of the owners has changed.
+    /// Notes a fetch of a follower. The partitions of one fetcher usually share a shard here too,
+    /// and producers wait for each hop between shards. So the connection's shard is chosen after
+    /// its first fetch, and again once the `generation` of the owners has changed.
     pub fn follows(&mut self, generation: u64) {
         if self.followed_in.replace(generation) != Some(generation) {
             self.affinity.set(Affinity { is_urgent: true, ..Affinity::default() });
         }
     }
 
-    /// The shard that this connection should move to, unless that is `here`: the one of most of its last requests, or else its
-    /// first one. So connections spread out again with their partitions.
+    /// The shard that this connection should move to, unless that is `here`. This is the shard that
+    /// most of its recent requests used, or else its first shard. So connections spread out again
+    /// when their partitions do.
     pub fn preferred_shard(&self, here: usize) -> Option<usize> {
         let affinity = self.affinity.get();
         if affinity.touches < if affinity.is_urgent { 1 } else { AFFINITY_TOUCHES } {

@@ -1,5 +1,5 @@
-//! The memory of one shard's connections: the budgets within each share. Whoever needs more than is free waits, first come, first
-//! served.
+//! The memory of one shard's connections: the budgets within each share. A task that needs more
+//! than is free waits, in the order of arrival.
 
 use super::backlogs::Backlogs;
 use super::partial_frames::ArrivingMemory;
@@ -15,10 +15,12 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
 
-/// Enough for several of the largest requests before a login. The usual ones are smaller than a page, and need none of it.
+/// Enough for several of the largest requests before a login. The usual requests are smaller than a
+/// page, and need none of this memory.
 const LOGIN_BYTES_MAX: u64 = 4 << 20;
 
-/// A consumer whose next batch has at most this size does not wait behind those with larger ones.
+/// A consumer whose next batch has at most this size does not wait behind consumers with larger
+/// batches.
 const SMALL_BATCH_BYTES_MAX: usize = 128 << 10;
 
 /// A response up to this size is built at once. It counts as the memory of its connection.
@@ -30,11 +32,14 @@ pub struct ClientMemory {
     requests: [ArrivingMemory; 4],
     /// The same, for clients that have not logged in. They cannot hold up others.
     pub logins: ArrivingMemory,
-    /// For receives of several requests. Nobody waits for it: without it, a connection receives a page.
+    /// For receives of several requests. Nothing waits for this budget. Without memory, a
+    /// connection receives one page.
     pub receives: Rc<Budget>,
-    /// For produce requests that wait for their commit. Nobody waits for it: without it, a connection has fewer at a time.
+    /// For produce requests that wait for their commit. Nothing waits for this budget. Without
+    /// memory, a connection has fewer requests in flight.
     pub unanswered: Rc<Budget>,
-    /// For the windows of zstd decompressors that check batches. A request that waits for one holds its buffer.
+    /// For the windows of zstd decompressors that check batches. A request that waits for a window
+    /// holds its buffer.
     pub windows: Rc<Budget>,
     /// The buffer and the contexts with which this shard checks small compressed batches.
     pub codecs: RefCell<Codecs>,
@@ -48,12 +53,13 @@ pub struct ClientMemory {
     to_followers: ResponseBudgets,
     /// For the responses that the followers of this shard receive.
     pub from_leaders: Rc<Budget>,
-    /// What waits in the kernel's receive buffers. It has no share: the cache leaves that memory.
+    /// The bytes that wait in the kernel's receive buffers. They have no share, and the cache
+    /// leaves that memory free.
     pub backlogs: Rc<Backlogs>,
 }
 
 impl ClientMemory {
-    /// All of the memory is free.
+    /// Creates the budgets, with all memory free.
     pub fn new(shares: Shares) -> Self {
         let responses = Budget::new(0);
         let with_reserve = |reserve_bytes_max| ResponseBudgets {
@@ -114,7 +120,7 @@ impl ClientMemory {
         if is_to_follower { &self.to_followers } else { &self.to_consumers }
     }
 
-    /// Waits until a large response of about `bytes` may be built. It is not a fetch response.
+    /// Waits until a large response of about `bytes` may be built. This is not for fetch responses.
     ///
     /// Such responses take turns. So a fetch waits behind at most one of them, and other tasks run between any two.
     pub async fn for_large_response(&self, bytes: usize) -> Held {
@@ -150,7 +156,7 @@ impl ClientMemory {
         self.response_budgets().iter().map(|budget| budget.used()).sum()
     }
 
-    /// Returns once a request or a response waits for memory. Only one task may call it.
+    /// Returns once a request or a response waits for memory. Only one task may call this.
     pub async fn awaited(&self) {
         let budgets = || self.request_budgets().chain(self.response_budgets());
         poll_fn(|context| {

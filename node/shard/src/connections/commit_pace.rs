@@ -1,12 +1,15 @@
-//! Finds out whether a client waits for the answers to its offset commits. Only the commits of other clients may be delayed.
+//! Finds out whether a client waits for the answers to its offset commits. Commits may be delayed
+//! only for clients that do not wait.
 //!
-//! A client that sends a commit before the last one is answered does not wait. But quick answers hide that. So one commit of a client
-//! that commits often is delayed now and then, as a trial.
+//! A client that sends a commit before the last one is answered does not wait. But with quick
+//! answers, commits never overlap. So if a client commits often, one of its commits is delayed from
+//! time to time, as a *trial*.
 
 use flowstone_types::Instant;
 use std::time::Duration;
 
-/// How long an overlap counts, and the pause between two trials.
+/// How long a client counts as asynchronous after its commits have overlapped. This is also the
+/// pause between two trials.
 const COUNTS_FOR: Duration = Duration::from_secs(1);
 /// A trial follows this many commits within [`COUNTS_FOR`]. So trials do not raise the p99 of a client that waits.
 const TRIAL_AFTER_COMMITS: u32 = 200;
@@ -21,7 +24,7 @@ pub struct CommitPace {
 }
 
 impl CommitPace {
-    /// Notes a commit, which `overlaps` if the one before has no answer yet.
+    /// Notes a commit. `overlaps` is true if the previous commit has no answer yet.
     pub fn note(&mut self, overlaps: bool, now: Instant) {
         if overlaps {
             self.asynchronous_until = now.after(COUNTS_FOR);

@@ -1,7 +1,7 @@
 //! Counts the open connections of this node, for the limits and for placement.
 //!
-//! As in Apache Kafka, those to listeners for controllers are counted apart: clients at their limit must not lock out the
-//! other controllers of a combined node.
+//! As in Apache Kafka, connections to controller listeners are counted separately. Clients at their
+//! limit must not lock out the other controllers of a combined node.
 //!
 //! The counts live on the listener's shard only, so they need no lock. Other shards report the end of a
 //! connection by mail.
@@ -24,7 +24,7 @@ pub struct ConnectionCounts {
     closing: Cell<bool>,
 }
 
-/// The connections to one kind of listeners.
+/// The connections to either the controller listeners or the other listeners.
 #[derive(Default)]
 struct Side {
     per_address: RefCell<HashMap<IpAddr, usize>>,
@@ -93,17 +93,17 @@ impl ConnectionCounts {
         self.of_clients.total.get() + self.of_controllers.total.get()
     }
 
-    /// How many of them are to this kind of listeners.
+    /// How many connections are open to the controller listeners, or to the other listeners.
     pub fn of(&self, for_controllers: bool) -> usize {
         self.side(for_controllers).total.get()
     }
 
-    /// How many of them are to this listener.
+    /// How many connections are open to this listener.
     pub fn of_listener(&self, listener: &str) -> usize {
         self.per_listener.borrow().get(listener).copied().unwrap_or(0)
     }
 
-    /// How many connections `address` has to this kind of listeners.
+    /// How many connections `address` has to the controller listeners, or to the other listeners.
     pub fn of_address(&self, address: IpAddr, for_controllers: bool) -> usize {
         self.side(for_controllers).per_address.borrow().get(&address).copied().unwrap_or(0)
     }
@@ -113,7 +113,7 @@ impl ConnectionCounts {
         self.closing.get()
     }
 
-    /// The limits may be others now: a client that waits is let in if there is room.
+    /// Notes that the limits may have changed. A waiting client is admitted if there is room now.
     pub fn limits_changed(&self) {
         self.changed.notify_all();
     }
@@ -123,7 +123,8 @@ impl ConnectionCounts {
         self.changed.notified().await;
     }
 
-    /// Counts a new connection of `address`. Returns its id, and the one of `shards` with the fewest connections, which gets it.
+    /// Counts a new connection of `address`. Returns the connection's id and its shard, which is
+    /// the one of `shards` with the fewest connections.
     pub fn enter(
         &self,
         address: IpAddr,

@@ -16,7 +16,7 @@ pub enum End {
     /// The client's certificate gives no principal.
     #[error(transparent)]
     Principal(#[from] NoRuleApplies),
-    /// There is no more to read.
+    /// No more frames can be read.
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// SASL authentication failed.
@@ -42,7 +42,7 @@ pub enum End {
     /// The node stops. Queued replies are still sent.
     #[error("the node is shutting down")]
     Stopping,
-    /// This node has closed it.
+    /// This node has closed the connection.
     #[error("closed by this broker")]
     Closed,
 }

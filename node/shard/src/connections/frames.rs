@@ -22,8 +22,8 @@ use thiserror::Error;
 
 /// Buffer size of a receive that has to wait for its first byte: a page.
 const RECEIVE_BYTES_MIN: usize = 4 * 1024;
-/// Largest buffer of a receive whose bytes are already there. It holds several requests with batches of 16 to
-/// 64 KiB, as busy clients send them. Each is cut out without a copy.
+/// Largest buffer of a receive whose bytes are already there. It holds several requests with
+/// batches of 16 to 64 KiB, as busy clients send them. Each request is cut out without a copy.
 const RECEIVE_BYTES_MAX: usize = 256 * 1024;
 
 /// After a buffer was filled, the next one is larger by this factor.
@@ -107,8 +107,8 @@ impl Frames {
     }
 
     /// Returns whether the connection may wait before its next frame, as for a quota. It may not
-    /// while its received bytes hold pool memory: the caller must first handle those frames. From
-    /// now on receives are small, so that the received frames run out.
+    /// wait while its received bytes hold pool memory: the caller must first handle those frames.
+    /// From now on receives are small, so that the received frames run out.
     pub fn can_wait(&mut self) -> bool {
         self.size = RECEIVE_BYTES_MIN;
         let is_little = self.staged.len() <= RECEIVE_BYTES_MIN;
@@ -166,8 +166,8 @@ impl Frames {
     /// of its own.
     async fn body(&mut self, connection: &Stream, wanted: usize) -> Result<Next, FrameError> {
         while self.staged.len() < wanted {
-            // A frame that fits into the next receive is received there, with the frames behind it. A frame
-            // that does not fit, or that still has to arrive, gets a buffer of its own.
+            // A frame that fits into the next receive is received there, with the frames after it.
+            // A frame that does not fit, or that still has to arrive, gets a buffer of its own.
             if wanted > self.next_size(connection) && self.staged.len() >= HEAD_BYTES {
                 return Ok(Next::Begun);
             }

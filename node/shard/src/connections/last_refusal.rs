@@ -1,4 +1,5 @@
-//! When a connection last got NOT_LEADER_OR_FOLLOWER. Only such a client is sent to other brokers.
+//! When a connection last got NOT_LEADER_OR_FOLLOWER. Only a client with a recent refusal is sent
+//! to other brokers.
 
 use flowstone_runtime::now;
 use flowstone_types::Instant;
@@ -9,7 +10,8 @@ use std::time::Duration;
 /// Clients ask for metadata within a second of a refusal, unless they have a longer `retry.backoff.ms`.
 const COUNTS_FOR: Duration = Duration::from_secs(10);
 
-/// The end of the time in which the last refusal counts. A produce has a copy, because its response is made after later requests.
+/// The end of the time in which the last refusal counts. A produce keeps a clone, because its
+/// response is made after later requests.
 #[derive(Clone, Default)]
 pub struct LastRefusal(Arc<AtomicU64>);
 

@@ -1,11 +1,14 @@
 //! Finds transactional producers of librdkafka that wait for a lost group coordinator.
 //!
-//! From 2.10 on, librdkafka ends its thread for a broker that Metadata leaves out, but keeps that broker as a cached group
-//! coordinator. After its next AddOffsetsToTxn, it waits for that broker. It looks for the coordinator again only when one of its
-//! connections opens or closes. So the transaction coordinator closes the connection if it stays silent after that request.
+//! From 2.10 on, librdkafka ends its thread for a broker that Metadata leaves out, but keeps that
+//! broker as a cached group coordinator. After its next AddOffsetsToTxn, the producer waits for
+//! that broker. It looks for the coordinator again only when one of its connections opens or
+//! closes. So the transaction coordinator closes the connection if the producer stays silent after
+//! that request.
 //!
-//! If the lost broker has answered that request, the producer waits with a new connection to the next transaction coordinator.
-//! Nothing tells that connection from others of librdkafka that are not used yet. So they are all closed, for a short time.
+//! If the lost broker has answered that request, the producer waits with a new connection to the
+//! next transaction coordinator. That connection looks like any other unused connection of
+//! librdkafka. So for a short time, all such connections are closed.
 
 use flowstone_metadata::Image;
 use flowstone_security::identity::Identity;
@@ -17,7 +20,8 @@ use std::time::Duration;
 
 /// By default, librdkafka forgets an unused coordinator after this time (`metadata.max.age.ms`).
 const CACHED_FOR: Duration = Duration::from_mins(15);
-/// How long after a loss producers connect to their next transaction coordinator: three times `reconnect.backoff.max.ms`.
+/// Producers connect to their next transaction coordinator within this time after a broker is lost.
+/// It is three times `reconnect.backoff.max.ms`.
 const RECONNECT_WITHIN: Duration = Duration::from_secs(30);
 /// A producer that does not hang usually ends its transaction after two round trips.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
@@ -59,17 +63,18 @@ impl LostCoordinators {
     }
 }
 
-/// What the requests of a connection say about whether its client may wait for a cached group coordinator.
+/// Whether a connection's client may be waiting for a cached group coordinator, judged by its
+/// requests.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum MayHang {
-    /// It has sent no request.
+    /// The client has sent no request.
     #[default]
     Unknown,
-    /// It has sent only what librdkafka sends on its own, also while it waits.
+    /// The client has sent only requests that librdkafka sends on its own, even while it waits.
     Unused,
-    /// It has sent only such requests since an AddOffsetsToTxn.
+    /// The client has sent only such requests since an AddOffsetsToTxn.
     AfterAddOffsets,
-    /// It has done something else, or does not have the fault.
+    /// The client has sent another request, or does not have the fault.
     No,
 }
 

@@ -35,7 +35,7 @@ pub struct Handle {
     pub socket: Stream,
     /// The listener that accepted it.
     pub listener: &'static str,
-    /// What other shards can see of it.
+    /// The state of the connection that other shards can see.
     pub entry: Arc<Entry>,
     /// When its last request was answered.
     pub last_used: Cell<Instant>,
@@ -49,13 +49,13 @@ pub struct Handle {
     pub arrival: Rc<Arrival>,
     /// The requests that wait in the kernel.
     pub backlog: Backlog,
-    /// What its request waits for.
+    /// What the connection's request waits for.
     pub waiting: Rc<FetchWait>,
     /// Its replies.
     pub replies: Replies,
-    /// The kind of its last request, if the stages of that are measured.
+    /// The kind of the last request, if its stages are measured.
     pub timed: Cell<Option<Timed>>,
-    /// Whether this node has closed it.
+    /// Whether this node has closed the connection.
     pub is_closed: Cell<bool>,
 }
 
@@ -79,16 +79,16 @@ impl Handle {
         }
     }
 
-    /// A request was handled, and its reply is queued.
+    /// Notes that a request was handled, and that its reply is queued.
     pub fn rests(&self) {
         self.working.set(false);
         self.awaits_others.set(false);
         self.last_used.set(turn_began());
     }
 
-    /// Whether nothing happened on it since `since`: no whole request came and no response was made, or the
-    /// client does not read its response. A connection whose request still waits (for memory, or for other members
-    /// of a group) is not idle.
+    /// Whether the connection has been idle since `since`. Either no whole request came and no
+    /// response was made, or the client does not read its response. A connection whose request
+    /// still waits (for memory, or for other members of a group) is not idle.
     pub fn is_idle(&self, since: Instant) -> bool {
         let awaits_peer = self.arrival.awaits_peer_since().is_none_or(|began| began < since);
         let is_quiet = !self.working.get()
@@ -113,8 +113,9 @@ impl Handle {
         self.backlog.measure(&self.socket, may_have_more);
     }
 
-    /// Whether the client disconnected while its request waits for others. Any other request is completed, and
-    /// so are those behind it: a producer with acks=0 may disconnect as soon as it has sent them.
+    /// Whether the client disconnected while its request waits for others. Any other request is
+    /// completed, and so are the requests after it: a producer with acks=0 may disconnect as soon
+    /// as it has sent them.
     pub fn is_abandoned(&self, now: Instant) -> bool {
         let waits = self.awaits_others.get() && now.since(self.last_used.get()) >= WAITING;
         waits && self.socket.traffic().peer_closed
@@ -141,7 +142,7 @@ pub struct Connections {
     pub counts: ConnectionCounts,
     /// Memory for their requests and responses.
     pub memory: ClientMemory,
-    /// For those of their requests and responses that had to give up that memory.
+    /// Holds the bytes of requests and responses that had to give up that memory.
     pub storage: Storage,
     /// Bytes of the fetch responses that they have sent.
     pub fetched: Cell<Sent>,
@@ -197,7 +198,8 @@ impl Connections {
         }
     }
 
-    /// Why a connection is closed whose client has stopped in the middle of a request or a response, if it is.
+    /// The reason to close a connection whose client has stopped in the middle of a request or a
+    /// response. `None` if the connection stays open.
     pub fn why_unresponsive(&self, handle: &Handle, now: Instant) -> Option<&'static str> {
         let Handle { arrival, replies, .. } = handle;
         let receiving = arrival.awaits_peer_since();
@@ -210,7 +212,8 @@ impl Connections {
                 now.since(since) >= limit && handle.silence() >= limit
             })
         };
-        // The produces behind a response count until it is sent.
+        // The produces that are queued behind a response count as unanswered until that response is
+        // sent.
         let unanswered = &self.memory.unanswered;
         let slows_producers =
             replies.has_queued() && unanswered.free() < unanswered.limit() / FREE_SHARE;

@@ -34,8 +34,8 @@ use std::time::Duration;
 
 /// The most bytes that are read and sent at a time.
 const PIECE_BYTES: usize = BLOCK_BYTES;
-/// If a partition has fewer bytes in a parked response, its records go to the spill file. So few
-/// bytes are not worth keeping a segment open.
+/// If a partition has fewer bytes in a parked response, its records go to the spill file. A segment
+/// is not worth keeping open for that few bytes.
 pub const ORIGIN_BYTES_MIN: usize = 32 << 10;
 /// This many bytes of a parked response may stay in memory without counting in a pool. That is
 /// enough for the fields between the records.
@@ -50,9 +50,9 @@ const INTERRUPT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The partition and offset from which some records of a response were read.
 pub struct ReadOrigin {
-    /// Their partition.
+    /// The records' partition.
     pub id: PartitionId,
-    /// The offset from which they were read.
+    /// The offset from which the records were read.
     pub from: Offset,
     /// The position of their first byte in the bytes that are sent.
     pub start: usize,
@@ -67,7 +67,8 @@ pub type Locating = Pin<Box<dyn Future<Output = Option<(PathBuf, u64)>>>>;
 pub struct Storage {
     /// The temporary file for parked bytes that are not in a segment.
     pub spill: Spill,
-    /// A permit for each segment that a response keeps open. Without one, its records go to the spill file.
+    /// A permit for each segment that a response keeps open. Without a permit, the response's
+    /// records go to the spill file.
     open_segments: Semaphore,
     direct_io: bool,
 }

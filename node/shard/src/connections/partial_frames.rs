@@ -1,6 +1,8 @@
-//! The memory for frames that need a buffer of their own, and which frame holds it while it waits for its peer.
+//! The memory for frames that need a buffer of their own. Also tracks which frames hold that memory
+//! while they wait for their peers.
 //!
-//! A frame that the kernel has received completely does not wait for those that are still arriving: it has memory of its own.
+//! A frame that the kernel has received completely has a separate budget, so it does not wait for
+//! frames that are still arriving.
 
 use super::parking::must_park;
 use flowstone_base::budget::{Budget, Growing};
@@ -14,12 +16,13 @@ use std::time::Duration;
 
 /// Part of the memory is reserved for frames up to this size. A batch of a busy producer fits.
 const ORDINARY_BYTES_MAX: usize = 256 * 1024;
-/// The reserved part: one in this many.
+/// The reserved part is the total divided by this number.
 const ORDINARY_SHARE: u64 = 3;
-/// The part for frames that the kernel has received completely: one in this many.
+/// The part for frames that the kernel has received completely is the total divided by this number.
 const COMPLETE_SHARE: u64 = 6;
 
-/// A frame that has waited this long for memory is looked for in the kernel. Each further pause is twice as long.
+/// After a frame has waited this long for memory, the connection checks whether the kernel has all
+/// of it. Each further pause is twice as long.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
@@ -31,7 +34,7 @@ pub struct ArrivingMemory {
 }
 
 impl Default for ArrivingMemory {
-    /// It has no bytes before [`ArrivingMemory::set_limit`].
+    /// The budgets are empty until [`ArrivingMemory::set_limit`] is called.
     fn default() -> Self {
         Self { ordinary: Budget::new(0), large: Budget::new(0), complete: Budget::new(0) }
     }
@@ -45,7 +48,7 @@ impl ArrivingMemory {
         self.large.set_limit(bytes - self.ordinary.limit() - self.complete.limit());
     }
 
-    /// Its parts.
+    /// The three budgets.
     pub const fn budgets(&self) -> [&Rc<Budget>; 3] {
         [&self.ordinary, &self.large, &self.complete]
     }
@@ -55,7 +58,7 @@ impl ArrivingMemory {
         self.budgets().iter().any(|budget| budget.is_awaited())
     }
 
-    /// No bytes yet, for a frame of this size.
+    /// An empty reservation in the budget for a frame of this size.
     fn none_for(&self, frame: usize) -> Growing {
         Growing::new(if frame <= ORDINARY_BYTES_MAX { &self.ordinary } else { &self.large })
     }
@@ -85,7 +88,7 @@ pub struct ArrivingFrame<'a> {
 }
 
 impl<'a> ArrivingFrame<'a> {
-    /// A frame of `frame` bytes that holds nothing yet. `arrival` is that of its connection.
+    /// A frame of `frame` bytes that holds nothing yet. `arrival` belongs to its connection.
     pub fn new(memory: &'a ArrivingMemory, arrival: &'a Arrival, frame: usize) -> Self {
         Self { memory, arrival, frame, held: memory.none_for(frame) }
     }
@@ -95,8 +98,9 @@ impl<'a> ArrivingFrame<'a> {
         self.frame
     }
 
-    /// Takes memory for `bytes` of the frame, of which `received` are here, and notes that the connection waits for
-    /// them. Returns how many it has memory for: those, or the whole frame.
+    /// Takes memory for `bytes` of the frame, of which `received` have arrived, and notes that the
+    /// connection waits for the rest. Returns how many bytes it has memory for, which is `bytes` or
+    /// the whole frame.
     pub async fn grow(&mut self, connection: &Stream, received: usize, mut bytes: usize) -> usize {
         self.pause();
         let Self { memory, frame, held, .. } = self;
@@ -104,7 +108,8 @@ impl<'a> ArrivingFrame<'a> {
             held.grow(Buffer::capacity_for(bytes) as u64).await;
             None
         };
-        // Boxed when it is first polled, which is only when the frame has to wait.
+        // This future is boxed when it is first polled, which happens only if the frame has to
+        // wait.
         let complete = async {
             Some(Box::pin(memory.once_complete(connection, *frame, *frame - received)).await)
         };
@@ -123,7 +128,7 @@ impl<'a> ArrivingFrame<'a> {
         since
     }
 
-    /// Notes that the frame holds its memory, and has waited for its peer `since` then.
+    /// Notes that the frame holds its memory, and has waited for its peer since `since`.
     pub fn resume(&self, since: Instant) {
         self.arrival.0.replace(Waits::InMemory(Rc::clone(self.held.budget()), since));
     }
@@ -141,7 +146,8 @@ impl<'a> ArrivingFrame<'a> {
     }
 }
 
-/// The frame that a connection is receiving in pieces. It tells the connection watch who holds memory.
+/// The frame that a connection is receiving in pieces. The connection watch learns from it which
+/// connections hold memory.
 #[derive(Default)]
 pub struct Arrival(RefCell<Waits>);
 
@@ -150,11 +156,11 @@ enum Waits {
     /// There is no such frame.
     #[default]
     No,
-    /// For memory or for the spill file. The peer may be unable to send meanwhile.
+    /// The frame waits for memory or for the spill file. The peer may be unable to send meanwhile.
     ForNode,
-    /// For the peer since that time, with memory of this budget.
+    /// The frame has waited for the peer since this time, and holds memory of this budget.
     InMemory(Rc<Budget>, Instant),
-    /// For the peer since that time, without memory.
+    /// The frame has waited for the peer since this time, and holds no memory.
     Parked(Instant),
 }
 

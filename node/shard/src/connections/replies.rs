@@ -2,7 +2,7 @@
 //!
 //! Sending is separate from reading, so that a produce that waits for the disk does not hold up the
 //! next request. This queue keeps the replies in order. Replies that are ready together leave in
-//! one send. All that this file says of produces also holds for offset commits.
+//! one send. In this file, offset commits are handled like produces.
 //!
 //! Invariant: a connection with many unanswered produces waits for its own replies, never for those of others. So a partition
 //! that waits for a follower holds up only its own producers.
@@ -39,7 +39,8 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// The reply with the memory that it has waited for. That memory gets the real size of the response.
+    /// The reply with the memory that it has waited for. That memory is resized to the real size of
+    /// the response.
     #[must_use]
     pub fn holding(self, mut memory: Held) -> Self {
         let Self::Parts(parts) = self else { return self };

@@ -91,7 +91,7 @@ impl<'a> Requests<'a> {
         } else if self.state.login.is_none() {
             self.note_login()?;
         }
-        // It may have been ended while it moved to this shard.
+        // The connection may have been ended while it moved to this shard.
         self.check_not_ended()?;
         loop {
             let admitted = self.admit().await?;
@@ -258,7 +258,8 @@ impl<'a> Requests<'a> {
         self.overlapping = api.filter(|api| api.row().overlaps);
     }
 
-    /// Whether the request begins another login. Any other request ends a connection whose SASL session has expired.
+    /// Whether the request begins a re-authentication. Any other request ends a connection whose
+    /// SASL session has expired.
     fn renews_login(&mut self, api: Option<Api>) -> Result<bool, End> {
         let Some(login) = &mut self.state.login else { return Ok(false) };
         if api == Some(Api::SaslHandshake) && login.renews(now()) {
@@ -278,8 +279,9 @@ impl<'a> Requests<'a> {
         Ok(())
     }
 
-    /// Lets other shards see who the client is. Fails if its credential was changed or deleted during the login: the search for
-    /// that credential's connections is over, and has missed this one.
+    /// Lets other shards see who the client is. Fails if its credential was changed or deleted
+    /// during the login: the search for that credential's connections has already run, and has
+    /// missed this connection.
     fn note_login(&self) -> Result<(), End> {
         let ConnectionState { client, login, .. } = &*self.state;
         let credential = login.as_ref().and_then(|it| it.who()?.credential.clone());

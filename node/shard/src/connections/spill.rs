@@ -1,6 +1,7 @@
-//! A shard's spill file: it holds the bytes of parked transfers that no segment has.
+//! A shard's spill file. It holds the bytes of parked transfers that are not in a segment.
 //!
-//! The file is in a log directory, and has no name. It is never flushed, and its space returns with its last block.
+//! The file is in a log directory, and has no name. It is never flushed, and its space is freed
+//! when its last block is dropped.
 //!
 //! Invariant: a disk that is full, fails or hangs only makes a write return false. The caller then still has its bytes.
 
@@ -21,22 +22,23 @@ use tracing::warn;
 pub const BLOCK_BYTES: usize = 128 << 10;
 /// The files of all shards take at most one in this many of a directory's free bytes.
 const SPACE_SHARE: u64 = 8;
-/// A directory with room for fewer blocks is passed over.
+/// A directory with room for fewer blocks is skipped.
 const BLOCKS_MIN: u64 = 8;
 /// How long a transfer waits for a disk to take its bytes.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(1);
-/// How long nothing is tried after a refusal.
+/// The pause after a refusal, during which no write is tried.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Gives out the blocks of one shard's spill file, and creates that file when it is needed.
 pub struct Spill {
-    /// Each with a token that lives while a late operation runs there. A directory that hangs gets no further file.
+    /// The log directories. Each has a token that lives while an overdue operation runs there. A
+    /// directory that hangs gets no further file.
     dirs: Vec<(LogDir, RefCell<Weak<()>>)>,
     /// The directory that is tried first.
     next_dir: Cell<usize>,
     shards: u64,
     file: RefCell<Weak<SpillFile>>,
-    /// One transfer at a time looks for the file.
+    /// Only one transfer at a time may find or create the file.
     turn: Semaphore,
     refuses_until: Cell<Instant>,
     refusals: PeerLog,
@@ -49,7 +51,7 @@ struct SpillFile {
     blocks_max: u64,
     /// Blocks that were ever given out.
     blocks: Cell<u64>,
-    /// The positions of those that have come back.
+    /// The positions of the blocks that were returned.
     free: RefCell<Vec<u64>>,
 }
 
@@ -61,7 +63,7 @@ struct Block {
 /// Bytes in the spill file.
 #[derive(Default)]
 pub struct Spilled {
-    /// A write shares its block, which so is not reused while the write hangs.
+    /// A write holds a reference to its block, so the block is not reused while the write hangs.
     blocks: Vec<Rc<Block>>,
     bytes: usize,
 }
@@ -80,12 +82,13 @@ impl Spill {
         }
     }
 
-    /// Whether it has just refused bytes, and takes none now.
+    /// Whether the spill file has just refused bytes, and takes none now.
     pub fn is_refusing(&self) -> bool {
         now() < self.refuses_until.get()
     }
 
-    /// Appends `bytes` to `to`. After false, `to` has its earlier bytes, and must get no more.
+    /// Appends `bytes` to `to`. If this returns false, `to` keeps its earlier bytes, and must get
+    /// no more.
     pub async fn append(&self, to: &mut Spilled, mut bytes: Bytes) -> bool {
         assert_eq!(
             to.blocks.len(),
@@ -177,7 +180,7 @@ impl SpillFile {
         if blocks_max < BLOCKS_MIN {
             return None;
         }
-        // A crash between these two steps leaves an empty file, which the next attempt takes.
+        // A crash between these two steps leaves an empty file, which the next attempt reuses.
         let path = dir.path().join(format!(".flowstone-spill-{}", shard_index()));
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
         let file = File::open(&path, options).await.ok()?;
@@ -229,7 +232,8 @@ impl Spilled {
     }
 }
 
-/// The result of work on a disk, or `None` if the disk takes too long. The work then goes on alone.
+/// The result of work on a disk, or `None` if the disk takes too long. The work then continues in
+/// the background.
 pub(super) async fn in_time<T: 'static>(
     work: impl Future<Output = Option<T>> + 'static,
 ) -> Option<T> {

@@ -11,22 +11,23 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Quantiles cover the last one to two of these windows. Prometheus scrapes several times within one.
+/// Quantiles cover the last one to two of these windows. Prometheus scrapes several times within
+/// one window.
 pub(crate) const WINDOW: Duration = Duration::from_mins(1);
 /// Significant digits of a latency. An error of 1 % is small enough, and keeps a histogram at some KiB.
-const DIGITS: u8 = 2;
+const LATENCY_DIGITS: u8 = 2;
 /// Weight of the last second in the moving average of the idle share. It gives an average over about a minute,
 /// like Kafka's meters.
 const IDLE_SMOOTHING: f64 = 1.0 / 30.0;
 
 /// What a shard counts.
 pub struct ShardMetrics {
-    /// An entry is created by the first request of its kind, so that unused ones cost nothing.
+    /// An entry is created by the first request of its kind, so that unused APIs cost nothing.
     requests: RefCell<BTreeMap<Counted, OfApi>>,
     idle: Cell<Idle>,
-    /// Traffic of deleted partitions. Without it, totals would go back.
+    /// Traffic of deleted partitions. Without it, totals would decrease.
     apart: Cell<Totals>,
-    /// What the checks before a partition have refused or reported, by topic.
+    /// The batches and records that the checks have refused or reported before an append, by topic.
     refused: RefCell<BTreeMap<Uuid, Totals>>,
     /// Partitions that this shard has taken over from others.
     pub partitions_moved: Cell<u64>,
@@ -36,26 +37,27 @@ pub struct ShardMetrics {
     pub verifications_failed: Cell<u64>,
     /// Dynamic broker configs that could not be applied.
     pub metadata_problems: Cell<u64>,
-    /// What earlier scrapes have seen. Only the threads that write scrapes lock it.
+    /// The end offsets that earlier scrapes have seen. Only the threads that write scrapes lock
+    /// this mutex.
     pub end_history: Arc<Mutex<EndHistory>>,
-    /// Recent trouble.
+    /// Recent symptoms (`symptoms.rs`).
     pub symptoms: RefCell<Watch>,
     /// Requests with an unsupported version, by the name of their API and that version.
     pub refused_versions: RefCell<BTreeMap<(&'static str, i16), u64>>,
-    /// By listener.
+    /// The authentications, by listener.
     logins: RefCell<BTreeMap<&'static str, Logins>>,
 }
 
 /// Clients of a listener that were authenticated, by a TLS handshake or a login, and those that were refused.
 #[derive(Clone, Copy, Default)]
 pub struct Logins {
-    /// They were authenticated.
+    /// Successful authentications.
     pub succeeded: u64,
-    /// They were refused.
+    /// Failed authentications.
     pub failed: u64,
-    /// They have logged in again on their connection.
+    /// Successful re-authentications.
     pub renewed: u64,
-    /// They were refused when they did.
+    /// Failed re-authentications.
     pub not_renewed: u64,
 }
 
@@ -71,7 +73,7 @@ struct Idle {
 pub struct Counted {
     /// The key of their API: one of the API table, or one that only nodes send.
     pub key: i16,
-    /// Whether followers have sent them. Only fetches tell.
+    /// Whether followers have sent them. This is known only for fetches.
     pub is_from_follower: bool,
 }
 
@@ -128,7 +130,8 @@ impl ShardMetrics {
 
     /// Counts a request whose version is not supported.
     pub fn version_refused(&self, api: &'static str, version: i16) {
-        /// No API has come near this version. All beyond it count as -1, so that a client cannot add series without limit.
+        /// No API has come near this version. Higher versions count as -1, so that a client cannot
+        /// add series without limit.
         const VERSION_MAX: i16 = 31;
         let version = if (0..=VERSION_MAX).contains(&version) { version } else { -1 };
         *self.refused_versions.borrow_mut().entry((api, version)).or_default() += 1;
@@ -141,7 +144,7 @@ impl ShardMetrics {
         *if succeeded { &mut counts.succeeded } else { &mut counts.failed } += 1;
     }
 
-    /// Counts a client that has logged in again on its connection, or was refused then.
+    /// Counts a successful or a failed re-authentication.
     pub fn reauthenticated(&self, listener: &'static str, succeeded: bool) {
         let mut logins = self.logins.borrow_mut();
         let counts = logins.entry(listener).or_default();
@@ -278,11 +281,11 @@ impl Latency {
     }
 }
 
-/// Longer latencies count as this one: an hour, more than any request may wait.
+/// Longer latencies count as this value. An hour is more than any request may wait.
 const LONGEST_MICROS: u64 = 3_600_000_000;
 
 fn histogram() -> Histogram<u32> {
-    Histogram::new(DIGITS).expect("a fair number of digits")
+    Histogram::new(LATENCY_DIGITS).expect("a fair number of digits")
 }
 
 fn add(to: &mut Histogram<u32>, from: &Histogram<u32>) {

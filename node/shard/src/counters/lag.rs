@@ -1,18 +1,20 @@
 //! The lag of groups in time, from the end offsets that earlier scrapes have seen.
 //!
-//! No record is read: that would cost a disk read for each group and partition in each scrape. So a lag is never too high,
-//! and it begins again at a new coordinator.
+//! No record is read, because that would cost a disk read for each group and partition in each
+//! scrape. So the reported lag is never too high, and it starts from zero at a new coordinator.
 
 use flowstone_types::{Instant, PartitionId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Samples of all partitions: 3 MB. Each partition keeps at least its oldest and its newest.
+/// The most samples of all partitions, which take 3 MB. Each partition keeps at least its oldest
+/// and its newest sample.
 const SAMPLES_MAX: usize = 200_000;
-/// Samples of one partition.
+/// The most samples of one partition.
 const PARTITION_SAMPLES_MAX: usize = 128;
 
-/// The partitions with a lag in one scrape: the lowest committed offset, and the end offset if the leader has told it.
+/// The partitions with a lag in one scrape: the lowest committed offset, and the end offset if the
+/// leader has reported it.
 #[derive(Default)]
 pub struct Unread(BTreeMap<PartitionId, (i64, Option<i64>)>);
 
@@ -35,7 +37,7 @@ impl EndHistory {
         first.map_or(Duration::ZERO, |(_, seen)| now.since(*seen))
     }
 
-    /// Adds a scrape, and forgets what all groups have read.
+    /// Adds the end offsets of a scrape, and forgets the samples that all groups have read.
     pub fn note(&mut self, Unread(unread): Unread, now: Instant) {
         self.0.retain(|id, _| unread.contains_key(id));
         let samples_max = (SAMPLES_MAX / unread.len().max(1)).clamp(2, PARTITION_SAMPLES_MAX);
@@ -47,7 +49,7 @@ impl EndHistory {
                 samples.push((end, now));
             }
             while samples.len() > samples_max {
-                // The sample whose loss leaves the smallest gap, relative to its age.
+                // Remove the sample that leaves the smallest gap, relative to its age.
                 let gap = |at: &usize| {
                     let (before, after) = (samples[at - 1].1, samples[at + 1].1);
                     after.since(before).as_millis() * 10_000 / now.since(before).as_millis().max(1)

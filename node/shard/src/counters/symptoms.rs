@@ -1,6 +1,8 @@
-//! Trouble that Kafka's APIs do not show: brokers that keep restarting, slow disks, and refused batches and request versions.
+//! Problems that Kafka's APIs do not show: brokers that keep restarting, slow disks, and refused
+//! batches and request versions.
 //!
-//! A shard logs each symptom, and keeps it for some minutes. DescribeLogDirs tells them to `flowstone doctor` and the console.
+//! A shard logs each symptom, and keeps it for some minutes. DescribeLogDirs reports the symptoms
+//! to `flowstone doctor` and the console.
 
 use flowstone_base::Base;
 use flowstone_base::life::Stage;
@@ -12,27 +14,32 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tracing::warn;
 
-/// How long a symptom is told after it last happened.
+/// How long a symptom is reported after it last happened.
 pub(crate) const KEPT: Duration = Duration::from_mins(5);
-/// A symptom that goes on is logged again after this time.
+/// A symptom that continues is logged again after this time.
 pub(crate) const LOG_EVERY: Duration = Duration::from_mins(1);
-/// The subjects of one kind that a shard keeps. Others are neither logged nor told until one has expired.
+/// The most subjects of one kind that a shard keeps. Further subjects are neither logged nor
+/// reported until one has expired.
 const SUBJECTS_MAX: usize = 32;
 
-/// So many restarts within [`RESTARTS_WINDOW`] are a symptom, as for the alert FlowstoneNodeRestarts.
+/// This many restarts within [`RESTARTS_WINDOW`] are a symptom, as for the alert
+/// FlowstoneNodeRestarts.
 const RESTARTS: usize = 3;
 const RESTARTS_WINDOW: Duration = Duration::from_mins(15);
 
-/// The flushes of a directory are judged after each such time.
+/// The flushes of a directory are judged at this interval.
 const FLUSHES_WINDOW: Duration = Duration::from_secs(20);
-/// A disk is slow if its mean flush takes longer, as for the alert FlowstoneSlowDisk,
+/// A disk is slow if its mean flush takes longer than this, as for the alert FlowstoneSlowDisk.
 const FLUSH_MEAN_MAX: Duration = Duration::from_millis(100);
-/// and if its flushes add up to this time. One late flush of an idle disk is no symptom.
+/// The flushes of a slow disk must also add up to this time. One late flush of an idle disk is not
+/// a symptom.
 const FLUSHES_TIME_MIN: Duration = Duration::from_secs(5);
-/// The disks are looked at once a second. After a longer time than this, the node was paused.
-const LOOK_LATE: Duration = Duration::from_secs(2);
+/// The disks are checked once a second. If two checks are further apart than this, the node was
+/// paused.
+const CHECK_GAP_MAX: Duration = Duration::from_secs(2);
 
-/// An election takes less. A node that knows no active controller for longer logs that.
+/// A node logs a warning if it knows no active controller for this long. An election takes less
+/// time.
 const NO_LEADER_MAX: Duration = Duration::from_secs(10);
 
 /// The symptoms of one shard.
@@ -40,12 +47,12 @@ const NO_LEADER_MAX: Duration = Duration::from_secs(10);
 pub struct Watch {
     noted: BTreeMap<Kind, BTreeMap<String, Noted>>,
     brokers: BTreeMap<NodeId, Runs>,
-    /// The process of each broker at the last look.
+    /// The incarnation id of each broker at the last check.
     incarnations: BTreeMap<NodeId, Uuid>,
     /// The start of the current [`FLUSHES_WINDOW`], and the commits of each log directory until then.
     flushes: (Instant, Vec<CommitStats>),
     looked_at: Instant,
-    /// While there is no active controller: when that is logged next.
+    /// When the next warning is logged, while there is no active controller.
     no_leader_due: Option<Instant>,
 }
 
@@ -55,7 +62,7 @@ struct Noted {
     logged: Instant,
 }
 
-/// The processes of one broker.
+/// The restarts of one broker.
 struct Runs {
     incarnation: Uuid,
     /// The latest restarts, at most [`RESTARTS`].
@@ -137,10 +144,12 @@ impl Watch {
         }
     }
 
-    /// All shards share the record of a disk's progress, so only one of them `reports_for_all`.
+    /// All shards share the record of a disk's progress, so only one shard has `reports_for_all`
+    /// set.
     fn look_at_disks(&mut self, now: Instant, node: NodeId, store: &Store, reports_for_all: bool) {
-        // Flushes that a pause has interrupted end by the next look. That look begins a new window, and judges nothing.
-        if now.since(std::mem::replace(&mut self.looked_at, now)) > LOOK_LATE {
+        // Flushes that a pause has interrupted end before the next check. That check begins a new
+        // window, and judges nothing.
+        if now.since(std::mem::replace(&mut self.looked_at, now)) > CHECK_GAP_MAX {
             self.flushes = Default::default();
             return;
         }
@@ -187,7 +196,7 @@ impl Watch {
         }
     }
 
-    /// The id of the leader shows nothing: a prospective voter keeps that of the last one.
+    /// The leader's id is no evidence, because a prospective voter keeps the id of the last leader.
     fn look_at_quorum(&mut self, now: Instant, state: &str) {
         if ["leader", "follower", "observer"].contains(&state) {
             self.no_leader_due = None;
@@ -200,7 +209,8 @@ impl Watch {
     }
 }
 
-/// How a disk hangs, from the age of its oldest running flush.
+/// Describes a hanging disk, from the age of its oldest running flush. `None` if the disk does not
+/// hang.
 fn hang(running: Duration, has_hanging_reads: bool) -> Option<String> {
     if running > HANGS_AFTER {
         return Some(format!(
@@ -211,7 +221,8 @@ fn hang(running: Duration, has_hanging_reads: bool) -> Option<String> {
     has_hanging_reads.then(|| "the disk hangs: reads of records do not end".to_owned())
 }
 
-/// How slow a disk is, from its commits at both ends of a window.
+/// Describes a slow disk, from its commit counters at both ends of a window. `None` if the disk is
+/// not slow.
 fn slowness(before: CommitStats, after: CommitStats) -> Option<String> {
     let nanos = after.nanos - before.nanos;
     let mean = Duration::from_nanos(nanos.checked_div(after.groups - before.groups)?);

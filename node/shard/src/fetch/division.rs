@@ -25,7 +25,7 @@ pub struct Deferred {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shortage {
     pub index: usize,
-    /// The memory that it needs.
+    /// The memory that the partition needs.
     pub bytes: usize,
 }
 

@@ -1,8 +1,8 @@
 //! Tells partitions which records a follower has acknowledged, without reading them.
 //!
-//! The fetch does not wait for the partitions of other shards. A partition that has something to
-//! tell fires the fetch's watch, and the next round reads it. So does a partition that has moved to
-//! another shard: that read finds the acknowledgement missing, and asks for another request.
+//! The fetch does not wait for the partitions of other shards. A partition with news fires the
+//! fetch's watch, and the next round reads it. A partition that has moved to another shard fires
+//! the watch too. That read finds the acknowledgement missing, and asks for another request.
 
 use crate::shard::Shard;
 use flowstone_partition::FollowerFetch;
@@ -17,7 +17,7 @@ use std::rc::Rc;
 /// An acknowledgement for a partition of another shard.
 type Flush = (PartitionId, FollowerFetch, WatchRef);
 
-/// Tells the resting partitions what the current request has acknowledged.
+/// Tells the resting partitions which records the current request has acknowledged.
 pub async fn tell(shard: &Shard, places: &mut Places<PartitionKey>, reader: &Reader) {
     let mut by_owner = BTreeMap::<usize, Vec<Flush>>::new();
     places.take_flushed(|id, place| {

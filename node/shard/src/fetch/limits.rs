@@ -11,7 +11,8 @@ use std::time::Duration;
 
 /// A fetch with many partitions waits this long for records while other fetches wait for that memory.
 const CROWDED_WAIT_MAX: Duration = Duration::from_millis(500);
-/// A follower learns a high watermark within this part of `replica.fetch.wait.max.ms`: 100 ms by default.
+/// A follower learns a high watermark within `replica.fetch.wait.max.ms` divided by this number,
+/// which is 100 ms by default.
 const HIGH_WATERMARK_WAIT_SHARE: u32 = 5;
 
 /// When a follower must learn the high watermark of records that it gets now, unless further records carry it.
@@ -26,13 +27,13 @@ pub struct FetchLimits {
     pub min_bytes: usize,
     /// Stop waiting at this time.
     pub until: Instant,
-    /// Whether it holds memory of the shard for its partitions.
+    /// Whether the fetch holds pool memory for its list of partitions.
     pub has_many_partitions: bool,
     /// Return at most this many bytes. Only the first batch may be larger (KIP-74).
     pub max_bytes: usize,
     /// Who fetches.
     pub reader: Reader,
-    /// Whether it has a session. Its partitions then need their watches after the response, too.
+    /// Whether the fetch has a session. Its partitions then keep their watches after the response.
     pub is_session: bool,
 }
 
@@ -54,16 +55,17 @@ impl FetchLimits {
 
 /// What ends the wait of a fetch before its time is over.
 pub struct EarlyEnd {
-    /// How many of its partitions were unknown in the first round.
+    /// How many of the fetch's partitions were unknown in the first round.
     unknown_at_first: Option<usize>,
-    /// When it next gives way to fetches that wait for the memory of its partitions.
+    /// When the fetch next checks whether other fetches wait for the memory of its partitions.
     pub yields_at: Instant,
 }
 
 impl EarlyEnd {
     pub fn new(limits: &FetchLimits) -> Self {
         Self {
-            // A follower may know a new topic before its leader does. It pauses by itself after the error.
+            // A follower may know a new topic before its leader does. The follower pauses by itself
+            // after the error.
             unknown_at_first: limits.reader.is_follower().then_some(0),
             yields_at: if limits.has_many_partitions {
                 now().after(CROWDED_WAIT_MAX)
@@ -73,8 +75,9 @@ impl EarlyEnd {
         }
     }
 
-    /// Whether all partitions are unknown, or one has disappeared. As in Kafka, a fetch waits although some are unknown: a
-    /// consumer that still asks for a deleted topic would otherwise retry without a pause.
+    /// Whether all partitions are unknown, or a partition has disappeared. As in Kafka, a fetch
+    /// waits although some partitions are unknown. A consumer that still asks for a deleted topic
+    /// would otherwise retry without a pause.
     pub fn has_lost_partitions(&mut self, places: &Places<PartitionKey>) -> bool {
         let is_unknown =
             |place: &&Place<_>| place.found().is_err_and(Refusal::is_unknown_partition);
@@ -82,7 +85,8 @@ impl EarlyEnd {
         unknown == places.count() || unknown > *self.unknown_at_first.get_or_insert(unknown)
     }
 
-    /// Whether the fetch has had its memory long enough to give way, if others wait for it.
+    /// Whether the fetch has held its memory so long that it must end if other fetches wait for
+    /// that memory.
     pub fn may_yield(&mut self, now: Instant) -> bool {
         let is_due = now >= self.yields_at;
         if is_due {

@@ -16,9 +16,10 @@ use std::sync::Arc;
 pub enum Sender {
     Consumer,
     Follower,
-    /// A broker that fetches for a repair. Its ClusterAction on the cluster stands for Read, as a follower's does.
+    /// A broker that fetches for a repair. Its ClusterAction on the cluster counts as Read, as for
+    /// a follower.
     Repair,
-    /// It names a replica id, but lacks ClusterAction on the cluster.
+    /// The sender names a replica id, but lacks ClusterAction on the cluster.
     RefusedFollower,
 }
 
@@ -31,7 +32,7 @@ pub struct Lookup<'a> {
 }
 
 impl<'a> Lookup<'a> {
-    /// Checks the permission of a follower, as each of its requests does.
+    /// Creates the lookup. A follower's permission is checked for each of its requests.
     pub fn new(
         shard: &'a Shard,
         permissions: &'a Permissions<'a>,
@@ -51,7 +52,7 @@ impl<'a> Lookup<'a> {
         Self { shard, permissions, sender, is_session }
     }
 
-    /// What the answers for the reader depend on now.
+    /// The state on which the reader's results depend now.
     pub fn standpoint(&self, reader: &Reader) -> Standpoint {
         let Self { shard, permissions, sender, .. } = self;
         // Each interval of the audit log has a line for each topic that is read.
@@ -69,7 +70,7 @@ impl<'a> Lookup<'a> {
         Standpoint { follower, isolation: reader.isolation(), access, metadata }
     }
 
-    /// Has the policy answer what a consumer needs for the partitions that are due.
+    /// Asks the policy for the permissions that a consumer needs for the partitions that are due.
     pub async fn ask_policy(&self, places: &Places<PartitionKey>) {
         let image = self.shard.view.image();
         let mut topics: Vec<_> =
@@ -112,8 +113,8 @@ impl<'a> Lookup<'a> {
         }
     }
 
-    /// The error for a topic that was deleted after a consumer's session had found its id. As in Kafka, the session goes by the
-    /// topic's name.
+    /// The error for a topic that was deleted after a consumer's session had found its id. As in
+    /// Kafka, the session identifies the topic by its name.
     #[cold]
     fn why_deleted(&self, name: &str, index: i32) -> Refusal {
         let allowed = self.permissions.check(AclOperation::Read, AclResource::Topic, name);

@@ -1,8 +1,9 @@
 //! Reads the partitions of a fetch, on any shard, until there are enough bytes.
 //!
-//! Each round reads the partitions that are due: all of a request without a session, and of a session those that were named
-//! or have changed. It leaves a watch at each of them. If there are too few bytes, the next round starts
-//! when a partition changes, until the time is over. Only reads from tiered storage poll.
+//! Each round reads the partitions that are due. Without a session, all partitions of the request
+//! are due. In a session, the partitions that were named or have changed are due. The round leaves
+//! a watch at each of them. If there are too few bytes, the next round starts when a partition
+//! changes, until the time is over. Only reads from tiered storage poll.
 //!
 //! | file | job |
 //! |---|---|
@@ -12,8 +13,9 @@
 //! | `division.rs` | divides the bytes of the response among the partitions (pure) |
 //! | `round.rs`, `remote.rs` | read the partitions, on this shard and on others |
 //!
-//! Invariant: a response is filled in the order of its request, whichever shard owns a partition. If its memory ends
-//! before its limits do, the first partition is served in any case, and the others shard by shard.
+//! Invariant: a response is filled in the order of its request, whichever shard owns a partition.
+//! If its memory runs out before its limits are reached, the first partition is served in any case,
+//! and the others shard by shard.
 
 mod division;
 mod flushes;
@@ -46,15 +48,15 @@ use std::time::Duration;
 
 /// What a fetch has read.
 pub struct Reads {
-    /// A result for each partition that is due in the end.
+    /// A result for each partition that is due in the last round.
     pub results: Vec<ReadResult>,
-    /// It must live as long as the records.
+    /// The memory of the records. It must live as long as the records.
     pub memory: Held,
     /// Whether the first round found too little.
     pub has_waited: bool,
-    /// For how long it has waited between its rounds.
+    /// How long the fetch has waited between its rounds.
     pub waited_nanos: u64,
-    /// The cause of its longest wait for memory or for another shard.
+    /// The cause of the fetch's longest wait for memory or for another shard.
     pub awaited: Option<Cause>,
 }
 

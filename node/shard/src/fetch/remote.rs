@@ -1,4 +1,5 @@
-//! Reads partitions of other shards. All of them are asked at the same time, each for all of its partitions.
+//! Reads partitions of other shards. All shards are asked at the same time, and each gets one
+//! message for all its partitions.
 
 use crate::shard::Shard;
 use crate::shard_mail::Answer;
@@ -24,9 +25,9 @@ pub struct RemoteRead {
     pub wanted: Wanted<()>,
     /// The room that the response has for it.
     pub room: Room,
-    /// The bytes that it has within its limit, if an earlier pass has told.
+    /// The bytes that the partition has within its limit, if an earlier pass has counted them.
     pub has: Option<usize>,
-    /// What to leave at the partition, if the fetch waits or has a session.
+    /// The watch to leave at the partition, if the fetch waits or has a session.
     pub watch: Option<WatchRef>,
 }
 
@@ -39,11 +40,12 @@ pub struct RemoteReads {
     positions: Vec<Option<usize>>,
 }
 
-/// Each attempt of a shard with the index of its partition, and the memory that the reads have left.
+/// The attempts of one shard, each with the index of its partition, and the memory that the reads
+/// have not used.
 type Results = (Vec<(usize, Attempt)>, Allowance);
 
 impl RemoteRead {
-    /// The memory that it may need.
+    /// The memory that this read may need.
     fn need(&self) -> usize {
         memory_for(self.has.unwrap_or(self.wanted.max_bytes.max(0) as usize).min(self.room.bytes))
     }
@@ -67,8 +69,9 @@ impl RemoteReads {
 
     /// Reads all partitions. Also returns the longest wait for a shard.
     ///
-    /// The memory is divided before any shard is asked: evenly while nobody knows which partitions have records, and in the order
-    /// of the response after that. A partition that needs more than its shard has got waits for its turn.
+    /// The memory is divided before any shard is asked. It is divided evenly while it is unknown
+    /// which partitions have records, and in the order of the response after that. A partition that
+    /// needs more memory than its shard has got waits for its turn.
     pub async fn read(
         self,
         shard: &Shard,

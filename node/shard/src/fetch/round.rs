@@ -85,12 +85,13 @@ impl<'a> Round<'a> {
         self.is_due || self.division.found() > 0 || self.limits.enough_bytes() == 0
     }
 
-    /// Whether the response would only lack records that are on their way from tiered storage.
+    /// Whether the response has no records and no reason to end the wait, while records are on
+    /// their way from tiered storage.
     pub fn only_awaits_store(&self) -> bool {
         self.awaits_store && self.division.found() == 0 && !self.results.iter().any(ends_the_wait)
     }
 
-    /// Its longest wait for memory or for another shard, in nanoseconds.
+    /// The round's longest wait for memory or for another shard, in nanoseconds.
     pub const fn longest_wait(&self) -> Option<(u64, Cause)> {
         self.longest_wait
     }

@@ -65,8 +65,8 @@ impl Call<'_> {
         Box::pin(ready(response.encode(shard, reply_to, began)))
     }
 
-    /// The same for a response that is written field by field. `finish` gets the throttle time, and returns the frame.
-    /// `errors` are its error codes without the successes.
+    /// As `reply`, for a response that is written field by field. `finish` gets the throttle time,
+    /// and returns the frame. `errors` are the response's error codes without the successes.
     pub fn reply_written(
         self,
         errors: &[i16],
@@ -102,7 +102,8 @@ impl Response {
         self.encode_fetch(shard, reply_to, false, Vec::new(), began).0
     }
 
-    /// The same, with the records of a Fetch response. Also returns the position of each partition's records in the frame.
+    /// As `encode`, with the records of a Fetch response. Also returns the position of each
+    /// partition's records in the frame.
     pub fn encode_fetch(
         &self,
         shard: &Shard,

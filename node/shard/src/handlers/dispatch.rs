@@ -23,7 +23,7 @@ pub fn answer<'a>(
     waiting: &'a Rc<FetchWait>,
     request: Box<Request>,
 ) -> Answering<'a> {
-    // Only `reply_to` is kept of the header. The header would keep the whole frame in memory, and a
+    // Keep only `reply_to` from the header. The header would keep the whole frame in memory, and a
     // request may wait long.
     let reply_to = request.header.reply_to();
     match request.body {

@@ -203,8 +203,8 @@ pub fn follower(request: &FetchRequest) -> Option<NodeId> {
     (id >= 0).then_some(NodeId(id))
 }
 
-/// What has become of the earlier responses. `None` unless the request is from a follower that
-/// pipelines its fetches.
+/// The follower's acknowledgement of the earlier responses. `None` unless the request is from a
+/// follower that pipelines its fetches.
 pub fn acknowledgement(request: &FetchRequest) -> Option<Acknowledgement> {
     follower(request)?;
     Acknowledgement::of(&request.unknown_tags)

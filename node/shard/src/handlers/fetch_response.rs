@@ -31,7 +31,7 @@ use std::future::ready;
 use std::iter::once;
 use std::mem::take;
 
-/// From this version on, a broker that does not lead a partition tells who does (KIP-951).
+/// From this version on, a broker that does not lead a partition names the leader (KIP-951).
 const LEADER_HINTS_SINCE_VERSION: i16 = 16;
 
 /// The content of a Fetch response, before it is encoded.

@@ -43,7 +43,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use std::vec::Drain;
 
-/// From this version on, a broker that does not lead a partition tells who does (KIP-951).
+/// From this version on, a broker that does not lead a partition names the leader (KIP-951).
 const LEADER_HINTS_SINCE_VERSION: i16 = 10;
 /// From this version on, a client knows TRANSACTION_ABORTABLE.
 const ABORTABLE_SINCE_VERSION: i16 = 11;
@@ -128,8 +128,8 @@ impl BatchToAppend {
     }
 }
 
-/// Appends on the shard that owns the partitions. Refuses the batches of those in `hanging`, the
-/// list of partitions whose disks hang.
+/// Appends on the shard that owns the partitions. Refuses the batches of the partitions in
+/// `hanging`, whose disks hang.
 ///
 /// All partitions are looked up before the first append. Their state is seldom in the processor's
 /// cache, and in this way the cache misses overlap.

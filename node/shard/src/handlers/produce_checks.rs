@@ -24,7 +24,8 @@ const ZSTD_SINCE_VERSION: i16 = 7;
 /// If more bytes than this have to be recompressed, the batch is checked on another thread. gzip needs 1 ms for
 /// these bytes, and 17 ms for a batch of 1 MiB. The shard would serve nobody meanwhile.
 const CONVERTED_HERE_BYTES_MAX: usize = 64 << 10;
-/// The same for the other codecs, up to the default level of zstd. That level needs 1 ms for these bytes.
+/// The same limit for the other codecs, up to the default level of zstd. That level needs 1 ms for
+/// these bytes.
 const CONVERTED_FAST_BYTES_MAX: usize = 256 << 10;
 const ZSTD_FAST_LEVEL_MAX: i32 = 3;
 /// If more bytes than this have to be decompressed, the batch is checked on another thread. gzip
@@ -99,7 +100,8 @@ async fn validate(
     Err(note_refused(shard, client, topic, refusal))
 }
 
-/// Tells the partition of a batch that its producer will send again. The later batches must not overtake it.
+/// Tells the partition that the producer will send this batch again. Later batches must not
+/// overtake it.
 async fn expect_retry(shard: &Rc<Shard>, id: PartitionId, header: BatchHeader) {
     let note_refusal = move |owner: &Rc<Shard>| {
         if let Some(partition) = owner.replicas.find(id) {

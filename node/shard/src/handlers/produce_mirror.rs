@@ -42,7 +42,7 @@ pub fn is_of_mirror(request: &ProduceRequest) -> bool {
     request.acks == -1 && first.is_some_and(MirrorWrite::is_in)
 }
 
-/// Appends the writes. The result waits for their commit.
+/// Appends the writes. The returned future waits for their commit.
 pub async fn serve(request: ProduceRequest, call: Call<'_>) -> Pending {
     if let Some((asked, batch)) = produce_registry::find(&request) {
         return produce_registry::serve(asked, batch, call);

@@ -10,21 +10,21 @@ use std::time::Duration;
 
 /// `max.connection.creation.rate` without a limit.
 const UNLIMITED: i32 = i32::MAX;
-/// Connections of addresses over their quota that stay open for a while, so that their clients do not come again at once.
-/// With more, they are closed at once.
+/// The most connections over their address's quota that are closed with a delay. The delay keeps
+/// their clients from reconnecting at once. Further connections are closed at once.
 const DELAYED_MAX: usize = 1000;
 
 /// The rates of new connections on one listener.
 pub struct Arrivals {
     of_listener: Pace,
     addresses: AddressRates,
-    /// The state of the cluster's quotas that has these addresses.
+    /// The state of the cluster's quotas from which `addresses` was built.
     state: u64,
     delayed: Semaphore,
 }
 
 impl Arrivals {
-    /// None yet.
+    /// The rates of a listener without connections.
     pub fn new(shard: &Shard) -> Self {
         let of_listener = shard.quotas.paces.borrow().of_connections();
         let addresses = AddressRates::default();
@@ -32,8 +32,8 @@ impl Arrivals {
         Self { of_listener, addresses, state, delayed: Semaphore::new(DELAYED_MAX) }
     }
 
-    /// Waits until the listener may have another connection: later ones wait in the kernel. `None` if its address has too
-    /// many; it is then closed.
+    /// Waits until the listener may have another connection. Later connections wait in the kernel
+    /// meanwhile. Returns `None` and closes the connection if its address is over its quota.
     pub async fn admit(
         &mut self,
         shard: &Shard,
@@ -52,7 +52,8 @@ impl Arrivals {
         }
         let config = shard.view.config();
         let listener = take(&self.of_listener, config.connection_rate_of(plan.name));
-        // As in Kafka, clients do not keep other nodes away.
+        // As in Kafka, the node's limit does not apply to listeners for nodes, so clients cannot
+        // lock other nodes out.
         let node = if is_for_nodes(&config, plan) {
             Duration::ZERO
         } else {
@@ -78,7 +79,7 @@ impl Arrivals {
     }
 }
 
-/// Counts a connection.
+/// Counts a connection. Returns how long it must wait.
 fn take(pace: &Pace, rate: i32) -> Duration {
     if rate == UNLIMITED {
         return Duration::ZERO;

@@ -1,4 +1,4 @@
-//! Holds clients to their quotas.
+//! Enforces the quotas of clients.
 
 use super::limits::THROTTLE_MIN;
 use crate::connections::client::Client;
@@ -15,9 +15,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The shard that keeps what the clients of this node have used.
+/// The shard that tracks the quota use of all clients of this node.
 const KEEPER_SHARD: usize = 0;
-/// A fetch without its records is throttled at least this long. Clients take an empty response without a throttle time for an error.
+/// A fetch that gets no records because of a quota is throttled at least this long. Clients treat
+/// an empty response without a throttle time as an error.
 const REFUSAL_MIN: Duration = Duration::from_millis(5);
 
 /// Looks up the quotas of a client. This is needed once for each connection, and after a change.
@@ -40,7 +41,7 @@ pub async fn look_up(shard: &Rc<Shard>, client: &mut Client) {
     client.limits.set(state, paces);
 }
 
-/// Runs the work for a request, and measures how long this shard works on it, if a quota is for that.
+/// Runs the work for a request. With `has_quota`, measures how long this shard works on it.
 pub async fn measured<T>(shard: &Shard, has_quota: bool, work: impl Future<Output = T>) -> T {
     if !has_quota {
         return work.await;
@@ -56,8 +57,9 @@ pub async fn measured<T>(shard: &Shard, has_quota: bool, work: impl Future<Outpu
     .await
 }
 
-/// Counts what a request has used, for the quotas of these kinds: the time of this shard, or `bytes`. Throttles the client if that
-/// was too much. Returns how long it is throttled, in milliseconds, for the response.
+/// Charges a request to the quotas of these kinds, with this shard's working time or with `bytes`.
+/// Throttles the client if it has exceeded a quota. Returns the throttle time for the response, in
+/// milliseconds.
 pub fn charge(
     shard: &Shard,
     client: &Client,
@@ -79,11 +81,13 @@ pub fn charge(
     limits.throttle_time_ms(now)
 }
 
-/// Whether a consumer gets these bytes. As in Kafka, it does not if they or the time of its request are above a quota. Then the bytes
-/// do not count, and it is throttled. The time counts in any case, in [`charge`].
+/// Whether a consumer gets these bytes. As in Kafka, it does not if the bytes or the time of its
+/// request exceed a quota. The bytes are then not charged, and the consumer is throttled.
+/// [`charge`] charges the time in any case.
 ///
-/// Other clients with the same quota may take the room again and again. So the next fetch may exceed the quota, if the connection has
-/// waited for its throttle time, and if no other fetch has exceeded the quota.
+/// Other clients with the same quota may use it up again and again. So the next fetch may exceed
+/// the quota, if the connection has waited for its throttle time, and if no other fetch has
+/// exceeded the quota.
 pub fn admit_fetch(shard: &Shard, client: &Client, bytes: impl FnOnce() -> usize) -> bool {
     let limits = &client.limits;
     if limits.paces.is_empty() {
@@ -111,7 +115,8 @@ pub fn is_over_fetch_quota(client: &Client) -> bool {
     client.limits.pace(Kind::Fetch).is_some_and(|pace| pace.foresee(0, now()) >= THROTTLE_MIN)
 }
 
-/// Waits until a client is no longer throttled. A change of quotas ends that, too: the old one may have been a mistake.
+/// Waits until a client is no longer throttled. A change of quotas also ends the wait, because the
+/// old quota may have been a mistake.
 pub async fn wait(shard: &Shard, client: &Client, connection: &FetchWait) {
     let until = client.limits.release();
     let (api_key, _) = client.asked.get();

@@ -1,4 +1,4 @@
-//! What is known about quotas: by a shard, and of the client of a connection.
+//! The quota state of a shard, and the quotas of a connection's client.
 
 use super::throttled::Throttled;
 use flowstone_config::Settings;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The state of a client whose quotas have to be looked up.
 const OUTDATED: u64 = u64::MAX;
-/// The shortest throttle. A response cannot tell of a shorter one.
+/// The shortest throttle. A response cannot express a shorter throttle time.
 pub const THROTTLE_MIN: Duration = Duration::from_millis(1);
 
 /// The quotas as one shard knows them.
@@ -20,11 +20,11 @@ pub struct Quotas {
     /// Identifies the quotas of the cluster: the metadata offset of the image with their last change. 0 if there never were
     /// any.
     state: Cell<u64>,
-    /// Tells when they change.
+    /// Notified when the quotas change.
     pub changed: Notify,
-    /// What the clients of this node have used. One shard keeps it for all.
+    /// The quota use of this node's clients. One shard tracks it for all shards.
     pub paces: RefCell<Paces>,
-    /// New connections. Only the listener's shard counts them.
+    /// The rate of the node's new connections. Only the listener's shard counts them.
     pub of_node: Pace,
     /// How long this shard has worked on the current request in earlier turns, and when this turn began.
     pub turn: Cell<(Duration, Instant)>,
@@ -55,7 +55,7 @@ impl Quotas {
         self.state.get()
     }
 
-    /// The image at this offset has other quotas than those before.
+    /// Notes that the image at this offset has changed the quotas.
     pub fn change(&self, offset: Offset) {
         self.state.set(offset.0.unsigned_abs());
         self.throttled.take();
@@ -74,13 +74,13 @@ impl Quotas {
 pub struct Limits {
     /// The state of the cluster's quotas in which these were looked up.
     state: u64,
-    /// One for each kind of quota that the client has.
+    /// One pace for each kind of quota that the client has.
     pub paces: Vec<(Kind, Arc<Pace>)>,
     /// Bytes of its current request.
     pub request_bytes: usize,
     /// Whether its last fetch got no records because of a quota.
     pub was_refused: Cell<bool>,
-    /// Its next request is not read before. 0 if it is not throttled.
+    /// The client's next request is not read before this time. 0 if the client is not throttled.
     throttled_until: Cell<Instant>,
 }
 
@@ -90,29 +90,30 @@ impl Limits {
         self.state == state
     }
 
-    /// The client has another name.
+    /// Marks the limits as outdated, because the client's name has changed.
     pub fn outdate(&mut self) {
         self.state = OUTDATED;
     }
 
-    /// Notes what was looked up.
+    /// Stores the quotas that were looked up.
     pub fn set(&mut self, state: u64, paces: Vec<(Kind, Arc<Pace>)>) {
         self.state = state;
         self.paces = paces;
     }
 
-    /// The quota of this kind.
+    /// The client's quota of this kind, if it has one.
     pub fn pace(&self, kind: Kind) -> Option<&Pace> {
         self.paces.iter().find(|(of, _)| *of == kind).map(|(_, pace)| &**pace)
     }
 
-    /// Maximum number of bytes in a fetch response: those of one second. More would be waited for longer than other requests
-    /// of the connection can wait.
+    /// The most bytes in a fetch response, which is one second of the quota. A larger response
+    /// would cause a longer throttle than the connection's other requests can wait.
     pub fn fetch_bytes_max(&self) -> usize {
         self.pace(Kind::Fetch).map_or(usize::MAX, |pace| pace.rate() as usize) // A cast saturates.
     }
 
-    /// Throttles the client for this time. Less than a millisecond counts only for what it uses next.
+    /// Throttles the client for this time. A time below a millisecond causes no throttle now, and
+    /// only counts toward the client's next use.
     pub fn throttle(&self, now: Instant, time: Duration) {
         if time >= THROTTLE_MIN {
             self.throttled_until.set(self.throttled_until.get().max(now.after(time)));

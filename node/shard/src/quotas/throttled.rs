@@ -8,7 +8,8 @@ use std::time::Duration;
 
 /// A consumer is reported for this long after the end of its throttle. That covers the pause until its next throttle.
 const KEPT: Duration = Duration::from_secs(10);
-/// The consumers that one shard keeps, in at most 150 kB. Others are not reported until one has expired.
+/// The most consumers that one shard keeps, in at most 150 kB. Further consumers are not reported
+/// until one has expired.
 const CONSUMERS_MAX: usize = 256;
 /// A consumer with a longer client id or principal is not reported.
 const TEXT_BYTES_MAX: usize = 256;

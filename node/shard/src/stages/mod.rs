@@ -1,4 +1,4 @@
-//! Where the time of each Produce and Fetch goes, in Kafka's stages.
+//! Measures how long each Produce and Fetch spends in each of Kafka's request stages.
 //!
 //! | file | job |
 //! |---|---|
@@ -32,8 +32,9 @@ use std::rc::Rc;
 use std::time::Duration;
 use timeline::Wait;
 
-/// The kernel tells the age of received bytes in ticks of up to 10 ms, so a shorter wait in a socket counts as none.
-const UNREAD_NANOS_MIN: u64 = 20_000_000;
+/// The kernel reports the age of received bytes in ticks of up to 10 ms, so a wait in a socket
+/// below this value counts as 0.
+const SOCKET_WAIT_NANOS_MIN: u64 = 20_000_000;
 
 /// Measures the stages of one shard's requests.
 pub struct Stages {
@@ -45,7 +46,7 @@ pub struct Stages {
     slow: RefCell<SlowLog>,
     /// When the shard last read a request.
     read_at: Cell<Instant>,
-    /// When it last read one after a pause of [`UNREAD_NANOS_MIN`].
+    /// When the shard last read a request after a pause of [`SOCKET_WAIT_NANOS_MIN`].
     resumed_at: Cell<Instant>,
 }
 
@@ -78,7 +79,7 @@ impl Stages {
         }
     }
 
-    /// Logs the slowest requests that have no line yet. The shard calls this when it stops.
+    /// Logs the slowest requests that are not logged yet. The shard calls this when it stops.
     pub fn log_left_out(&self) {
         self.slow.borrow_mut().log_due(Instant::NEVER);
     }
@@ -95,20 +96,23 @@ impl Stages {
 
     /// For how long the request that was just read has waited in its socket. The connection has been reading since `ready_at`.
     ///
-    /// Only the kernel knows that, and asking it costs a system call. But a shard that reads requests all the time has left none
-    /// waiting. So each connection asks only after a pause, in which the shard was either idle or stalled.
+    /// Only the kernel knows that time, and asking it costs a system call. But a shard that reads
+    /// requests all the time has left no request waiting. So each connection asks only after a
+    /// pause, in which the shard was either idle or stalled.
     #[inline]
     pub(crate) fn unread_nanos(&self, ready_at: Instant, socket: &Stream) -> u64 {
         let now = turn_began();
-        if now.0 - self.read_at.replace(now).0 >= UNREAD_NANOS_MIN {
+        if now.0 - self.read_at.replace(now).0 >= SOCKET_WAIT_NANOS_MIN {
             self.resumed_at.set(now);
         }
         let reading = now.0 - ready_at.0;
-        if reading < UNREAD_NANOS_MIN || now.0 - self.resumed_at.get().0 >= UNREAD_NANOS_MIN {
+        if reading < SOCKET_WAIT_NANOS_MIN
+            || now.0 - self.resumed_at.get().0 >= SOCKET_WAIT_NANOS_MIN
+        {
             return 0;
         }
         let unread = reading.min(socket.traffic().received.as_nanos() as u64);
-        if unread >= UNREAD_NANOS_MIN { unread } else { 0 }
+        if unread >= SOCKET_WAIT_NANOS_MIN { unread } else { 0 }
     }
 
     /// Counts the stages of a request whose response is ready. If it is slow, `partition` finds the partition that it waited for.
@@ -131,7 +135,7 @@ impl Stages {
         }
     }
 
-    /// Notes that `socket` has taken so many responses in one send, which `began` then.
+    /// Notes that `socket` has taken `count` responses in one send, which started at `began`.
     #[inline]
     pub(crate) fn note_sent(&self, timed: Timed, count: usize, began: Instant, socket: &Stream) {
         let stage = Stage::ResponseSend;

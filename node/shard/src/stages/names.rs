@@ -34,11 +34,11 @@ impl Timed {
 pub enum Stage {
     /// The request is in its socket, and the shard does not read it.
     RequestQueue,
-    /// This broker works on it. For a produce, that includes the leader's flush.
+    /// This broker works on the request. For a produce, that includes the leader's flush.
     Local,
     /// A produce waits for followers, and a fetch for records.
     Remote,
-    /// The response waits for earlier ones of its connection.
+    /// The response waits for earlier responses of its connection.
     ResponseQueue,
     /// The socket takes the response.
     ResponseSend,

@@ -1,8 +1,10 @@
 //! Logs the requests above `flowstone.slow.request.ms`, and remembers them for the console.
 //!
-//! An overloaded broker has nothing but slow requests. So a request that is not logged builds no text.
+//! On an overloaded broker, all requests are slow. So no text is built for a request that is not
+//! logged.
 //!
-//! Invariant: a line tells of the slowest request since the last line of its kind and cause, and is logged within a minute.
+//! Invariant: a log line reports the slowest request since the last line of its kind and cause, and
+//! is logged within a minute.
 
 use super::names::Timed;
 use super::timeline::Wait;
@@ -18,7 +20,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use tracing::info;
 
-/// A request that is so many times as slow as that of the last line is logged at once.
+/// A request is logged at once if it is this many times as slow as the last logged request.
 const WORSE_TIMES: u64 = 2;
 
 /// The slow requests since the start, by [`Cause::name`].
@@ -39,7 +41,8 @@ pub(super) struct Slow {
 pub(super) struct SlowLog {
     names: Names,
     pub counts: SlowCounts,
-    /// The shards, the log directories and the brokers limit the number of causes.
+    /// The entries are bounded, because the numbers of shards, log directories and brokers limit
+    /// the number of causes.
     recent: BTreeMap<(Timed, Cause), Recent>,
 }
 
@@ -50,7 +53,7 @@ struct Recent {
     count: u64,
     /// When the next line may be logged.
     log_due: Instant,
-    /// The time of the request in the last line.
+    /// The duration of the last logged request.
     logged_nanos: u64,
     /// The requests since the last line.
     unlogged: u64,
@@ -146,7 +149,7 @@ impl Recent {
 }
 
 impl Slow {
-    /// `None` also if the topic was deleted.
+    /// The partition's name. `None` if there is no partition, or if its topic was deleted.
     fn partition_name(&self, names: &Names) -> Option<String> {
         let PartitionId { topic, index } = self.partition?;
         Some(format!("{}-{index}", names.base.view.topic_name(topic)?))

@@ -32,7 +32,7 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// A request that has waited `queued_nanos` for `shard`, whose handler `began` then.
+    /// A request that has waited `queued_nanos` for `shard`, and whose handler started at `began`.
     #[inline]
     pub fn new(shard: usize, queued_nanos: u64, began: Instant) -> Self {
         let cause = Cause::Shard(shard as u16);
@@ -45,7 +45,7 @@ impl Timeline {
         }
     }
 
-    /// The request has waited from the last call until now.
+    /// Notes that the request has waited from the last call until now.
     #[inline]
     pub fn waited(&mut self, stage: Stage, cause: Cause, position: Option<Position>) {
         let now = turn_began();
@@ -53,7 +53,7 @@ impl Timeline {
         self.compare(Wait { stage, cause, nanos }, position, Some(now));
     }
 
-    /// The batch at `position` was the last one to be acknowledged, by shard `owner`.
+    /// Notes that the batch at `position` was acknowledged last, by shard `owner`.
     #[inline]
     pub fn committed(&mut self, owner: usize, position: Position, wait: CommitWait) {
         let cause = Cause::Shard(owner as u16);
@@ -87,7 +87,8 @@ impl Timeline {
         timeline
     }
 
-    /// The rounds of a fetch have taken `nanos`. If its reads do not explain that, `cause` does.
+    /// Notes that the rounds of a fetch have taken `nanos`. `cause` is blamed if the waits of the
+    /// reads explain less than half of that time.
     fn has_read(&mut self, nanos: u64, reads: &[ReadResult], cause: Cause, now: Instant) {
         let results = reads.iter().enumerate();
         let waits = results.filter_map(|(at, it)| Some((it.as_ref().ok()?.wait?, at)));
@@ -115,7 +116,8 @@ impl Timeline {
         (wait, self.position)
     }
 
-    /// The time without a fetch's wait for records, which its sender has asked for.
+    /// The request's time, without a fetch's wait for records. The fetch's sender has asked for
+    /// that wait.
     #[inline]
     pub(super) fn unwanted_nanos(&self, timed: Timed) -> u64 {
         let wanted = if timed == Timed::Produce { 0 } else { self.nanos[Stage::Remote as usize] };

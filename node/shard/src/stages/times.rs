@@ -14,7 +14,7 @@ pub struct Times {
     newer: Table<Histogram>,
     /// The window before it.
     older: Table<Histogram>,
-    /// The samples before those windows.
+    /// The number of samples before those windows.
     earlier: Table<u64>,
 }
 
