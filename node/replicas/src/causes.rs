@@ -18,7 +18,8 @@ pub enum Cause {
     Roll(u16),
     /// A read in this log directory.
     Read(u16),
-    /// This follower. `None` if the leader cannot name one, as with too few in-sync replicas.
+    /// This follower. `None` if the leader cannot name a follower, as with too few in-sync
+    /// replicas.
     Follower(Option<NodeId>),
     /// Tiered storage.
     TieredStorage,
@@ -75,7 +76,8 @@ impl Cause {
         }
     }
 
-    /// The current shard, if it has stalled for at least half of this wait. It has then seen the end of the wait late.
+    /// Blames the current shard instead, if it has stalled for more than half of this wait. The
+    /// shard has then noticed the end of the wait late.
     #[must_use]
     pub fn unless_stalled(self, from: Instant, to: Instant) -> Self {
         let stalled = stalled_since(from).saturating_sub(stalled_since(to));
@@ -83,14 +85,16 @@ impl Cause {
     }
 }
 
-/// The nanoseconds of a wait for `cause` that `began` then and ends now. `None` if there was no wait.
+/// The nanoseconds of a wait for `cause` that started at `began` and ends now. `None` if there was
+/// no wait.
 #[inline]
 pub fn since(began: Instant, cause: Cause) -> Option<(u64, Cause)> {
     let ended = turn_began();
     (ended > began).then(|| (ended.0 - began.0, cause))
 }
 
-/// How many nanoseconds a read of `log` from `offset` has waited since it `began`, and for what. `None` if it has not waited.
+/// How many nanoseconds a read of `log` from `offset` has waited since `began`, and for what.
+/// `None` if it has not waited.
 #[inline]
 pub(crate) fn of_read(log: &Log, offset: Offset, began: Instant) -> Option<(u64, Cause)> {
     let ended = turn_began();

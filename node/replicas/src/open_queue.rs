@@ -1,4 +1,4 @@
-//! The logs of a shard that wait for their turn to be opened. Those that a write waits for go first.
+//! The logs of a shard that wait for their turn to be opened. Logs that a write waits for go first.
 
 use flowstone_runtime::local::Notify;
 use flowstone_types::PartitionId;
@@ -30,12 +30,13 @@ impl OpenQueue {
         self.waiting.borrow().keys().copied().collect()
     }
 
-    /// Takes a log out, to open it. Returns what [`Self::add`] was told, or `None` if the log was taken before.
+    /// Takes a log out, to open it. Returns the `is_new` of [`Self::add`], or `None` if the log was
+    /// taken before.
     pub fn take(&self, id: PartitionId) -> Option<bool> {
         self.waiting.borrow_mut().remove(&id)
     }
 
-    /// A write waits for this log.
+    /// Notes that a write waits for this log.
     pub fn hurry(&self, id: PartitionId) {
         self.hurried.borrow_mut().insert(id);
         self.more_hurried.notify_all();

@@ -46,9 +46,10 @@ pub struct Replicas {
     pub deleted_topics: Arc<DeletedTopics>,
     generation: Cell<u64>,
     visits: Cell<u64>,
-    /// Whether the images have this process's registration. Until then, no replica is opened.
+    /// Whether the images have this process's broker registration. Until then, no replica is
+    /// opened.
     pub follow_images: Cell<bool>,
-    /// Resolves once the logs are open that this process found when it started.
+    /// Resolves once the logs that this process found at startup are open.
     pub first_opening: Cell<Option<local::Receiver<()>>>,
     /// What the replicas need of other nodes.
     pub work: Rc<Work>,
@@ -92,7 +93,7 @@ impl Replicas {
         self.for_reading(id).inspect_err(|_| self.hurry(id))
     }
 
-    /// Has a log that is not open yet opened before others.
+    /// Moves a log that is not open yet ahead of the other logs that wait to be opened.
     pub fn hurry(&self, id: PartitionId) {
         if self.to_open.has(id) || self.opening.borrow().contains(&id) {
             self.to_open.hurry(id);
@@ -137,7 +138,7 @@ impl Replicas {
         self.open.borrow().values().for_each(|partition| look(partition));
     }
 
-    /// How often a partition was looked up. Partitions without traffic must not add to it.
+    /// How often a partition was looked up. Partitions without traffic must not add to this count.
     pub fn visits(&self) -> u64 {
         self.visits.get()
     }
@@ -183,7 +184,7 @@ impl Replicas {
             },
         };
         if self.open.borrow().contains_key(&id) || !self.opening.borrow_mut().insert(id) {
-            // An earlier call may still be at it: the disk hangs.
+            // An earlier call may still be opening the log, if the disk hangs.
             return None;
         }
         let shell = Shell::new(me, id, rules(view, &settings), Rc::clone(&self.work));
@@ -198,8 +199,9 @@ impl Replicas {
             Ok(log) => log,
             Err(why) => {
                 self.opening.borrow_mut().remove(&id);
-                // Lack of space or file descriptors may pass, and a config may change. All else waits for a restart.
-                // An election lets a tiered partition begin on a new disk.
+                // A lack of space or file descriptors may pass, and a config may change. All other
+                // errors wait for a restart. An election lets a tiered partition begin on a new
+                // disk.
                 let awaits_election =
                     settings.tiering.is_some() && matches!(why, StorageError::Missing { .. });
                 let is_retried = why.may_pass() || lacks_store || awaits_election;
@@ -278,7 +280,7 @@ impl Replicas {
         assert!(before.is_none(), "a partition has one owner");
     }
 
-    /// Sees to it that nobody opens this log before [`Replicas::delete`] is done.
+    /// Keeps this log from being opened until [`Replicas::delete`] is done.
     pub fn hold(&self, id: PartitionId) {
         self.opening.borrow_mut().insert(id);
     }
@@ -289,8 +291,9 @@ impl Replicas {
         self.opening.borrow().range(of_topic).next().is_some()
     }
 
-    /// Deletes the log of a deleted topic, or of a replica that moved to another broker. It must be held. If the topic can be
-    /// undeleted, the log is kept.
+    /// Deletes the log of a deleted topic, or of a replica that moved to another broker.
+    /// [`Replicas::hold`] must have been called for it. If the topic can be undeleted, the log is
+    /// kept.
     pub async fn delete(
         &self,
         me: NodeId,
@@ -329,7 +332,7 @@ impl Replicas {
         offline.iter().filter(|(_, again)| **again).map(|(id, _)| *id).collect()
     }
 
-    /// Whether its log could not be opened.
+    /// Whether the partition's log could not be opened.
     pub fn is_offline(&self, id: PartitionId) -> bool {
         self.offline.borrow().contains_key(&id)
     }

@@ -8,11 +8,12 @@ use std::cell::{Cell, RefCell};
 /// The partitions to check, and what was done.
 #[derive(Default)]
 pub struct Stalls {
-    /// The partitions that have waited for a follower since the last check. One that has left the shard and returned may be here twice.
+    /// The partitions that have waited for a follower since the last check. A partition that has
+    /// left the shard and returned may be here twice.
     listed: RefCell<Vec<PartitionId>>,
     has_listed: Notify,
     verdict: Cell<Verdict>,
-    /// The broker has published a verdict. It also does so at the end of a pause.
+    /// Notified when the broker has published a verdict, which it also does at the end of a pause.
     pub has_verdict: Notify,
     /// How many of the shard's leaders send their clients away.
     pub cut_off_leaders: Cell<u64>,
@@ -35,7 +36,7 @@ impl Stalls {
         self.verdict.replace(verdict)
     }
 
-    /// A partition has begun to wait for a follower.
+    /// Notes that a partition has begun to wait for a follower.
     pub(crate) fn list(&self, id: PartitionId) {
         self.listed.borrow_mut().push(id);
         self.has_listed.notify_all();

@@ -1,4 +1,4 @@
-//! Which shards' stores have room for more batches. Shards that send batches ask here.
+//! Which shards' stores have room for more batches. A shard checks here before it sends batches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -17,7 +17,7 @@ impl StoreRoom {
     #[inline]
     pub fn tell(&self, shard: usize, has_room: bool) {
         let full = &self.0[shard];
-        // Written only when it changes, because all shards read it.
+        // The flag is written only when it changes, because all shards read it.
         if full.load(Relaxed) == has_room {
             full.store(!has_room, Relaxed);
         }

@@ -4,8 +4,9 @@
 //! hold the only copy of its records. A directory is removed only if the metadata log has the record that deleted its topic or
 //! its replica, or if it never held a record. The metadata log goes back 7 days or 100 MiB.
 //!
-//! Other directories are kept. Those of a known partition are renamed to `*-stray`, as in Kafka (KIP-858): if the replica were
-//! assigned to this broker again, the log would be truncated to that of the leader.
+//! Other directories are kept. The directories of a known partition are renamed to `*-stray`, as in
+//! Kafka (KIP-858). Otherwise, if the replica were assigned to this broker again, its log would be
+//! truncated to match the leader's.
 
 use flowstone_base::node::Node;
 use flowstone_log::names;
@@ -16,9 +17,10 @@ use flowstone_types::{CLUSTER_METADATA, NodeId, PartitionId, Uuid};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::{info, warn};
 
-/// Handles the strays in all log directories. This must happen before any log is opened: a topic of the same
-/// name may have been created since. `was_flushed` tells whether a crash has left all replicated records of a topic.
-/// While a repair of the metadata is pending, a deletion that only its snapshot shows removes nothing.
+/// Handles the strays in all log directories. This must happen before any log is opened: a topic of
+/// the same name may have been created since. `was_flushed` tells whether a crash has left all
+/// replicated records of a topic. While a repair of the metadata is pending, nothing is removed for
+/// a deletion that only the metadata's snapshot shows.
 pub async fn clear(
     node: &Node,
     image: &Image,
@@ -88,8 +90,9 @@ fn elsewhere(found: &FoundPartition, image: &Image, me: NodeId) -> Option<Partit
     (!image.topics.partition(id)?.replicas.contains(&me)).then_some(id)
 }
 
-/// Whether a reassignment removed this replica, and other replicas have its records. An earlier reassignment does not count:
-/// restored metadata may lack the one that brought the replica back.
+/// Whether a reassignment removed this replica, and other replicas have its records. An earlier
+/// reassignment does not count: restored metadata may lack the reassignment that brought the
+/// replica back.
 async fn has_moved(
     dir: &LogDir,
     found: &FoundPartition,

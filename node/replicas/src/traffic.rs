@@ -13,13 +13,13 @@ pub struct Traffic {
     pub bytes_out: Sent,
     /// The offsets that these batches have covered.
     pub offsets_out: Sent,
-    /// Produce requests that touched it, and those of them that failed.
+    /// The produce requests that included the partition.
     pub produce_requests: Cell<u64>,
-    /// See `produce_requests`.
+    /// How many of `produce_requests` have failed.
     pub produce_failed: Cell<u64>,
-    /// Fetch requests that touched it, and those of them that failed.
+    /// The fetch requests that included the partition.
     pub fetch_requests: Cell<u64>,
-    /// See `fetch_requests`.
+    /// How many of `fetch_requests` have failed.
     pub fetch_failed: Cell<u64>,
     /// Bytes of batches copied from the leader.
     pub replicated_in: Cell<u64>,
@@ -27,11 +27,11 @@ pub struct Traffic {
     pub replicated_out: Cell<u64>,
 }
 
-/// A count of what consumers have got. It never falls.
+/// A count of what consumers have received. It never decreases.
 #[derive(Default)]
 pub struct Sent {
     total: Cell<u64>,
-    /// A part of `total` that no consumer got. So much of the next amounts is not counted.
+    /// A part of `total` that no consumer has received. It is subtracted from the next amounts.
     unsent: Cell<u64>,
 }
 
@@ -68,13 +68,13 @@ pub struct Totals {
     pub bytes_rejected: u64,
     /// Records that did not fit their schemas, whether they were refused or only reported.
     pub invalid_records: u64,
-    /// Produce requests, and those of them that failed.
+    /// Produce requests.
     pub produce_requests: u64,
-    /// See `produce_requests`.
+    /// How many of `produce_requests` have failed.
     pub produce_failed: u64,
-    /// Fetch requests, and those of them that failed.
+    /// Fetch requests.
     pub fetch_requests: u64,
-    /// See `fetch_requests`.
+    /// How many of `fetch_requests` have failed.
     pub fetch_failed: u64,
     /// Bytes of batches copied from the leader.
     pub replicated_in: u64,
@@ -83,7 +83,7 @@ pub struct Totals {
 }
 
 impl Traffic {
-    /// Notes that so many of the bytes and offsets that were read for a consumer are not sent.
+    /// Notes that these bytes and offsets, which were read for a consumer, are not sent.
     pub fn take_back(&self, bytes: u64, offsets: u64) {
         self.bytes_out.take_back(bytes);
         self.offsets_out.take_back(offsets);

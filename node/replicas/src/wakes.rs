@@ -84,12 +84,12 @@ pub struct WaitingFetches {
     shard: usize,
     waiting: RefCell<HashMap<u64, Rc<FetchWait>, foldhash::fast::FixedState>>,
     next: Cell<u64>,
-    /// Has another shard wake one of its fetches.
+    /// Asks another shard to wake one of its fetches.
     elsewhere: OnceCell<Box<dyn Fn(FetchKey)>>,
 }
 
 impl WaitingFetches {
-    /// None yet, on this shard.
+    /// An empty set of waiting fetches, for this shard.
     pub fn new(shard: usize) -> Self {
         Self { shard, ..Self::default() }
     }

@@ -1,8 +1,9 @@
 //! Leaves the batches without records out of a consumer's response.
 //!
-//! Compaction keeps such batches for the replicas: they tell leader epochs and the sequences of producers. Consumers need
-//! none of them. kafka-go panics at two in a row, and returns to offset 1 after a response with nothing else.
-//! Where nothing follows such a batch, a consumer with an old version of Fetch gets a stand-in for it.
+//! Compaction keeps such batches for the replicas, because they carry leader epochs and the
+//! sequences of producers. Consumers need none of them. kafka-go panics at two empty batches in a
+//! row, and returns to offset 1 after a response that has only empty batches. If nothing follows
+//! such a batch, a consumer with an old version of Fetch gets a stand-in batch instead.
 
 use bytes::Bytes;
 use flowstone_batch::{BatchHeader, Codec, HEADER_LEN, Limits, each_key, stand_in};
@@ -11,15 +12,18 @@ use flowstone_store::{Log, ReadError, ReadOut};
 use flowstone_types::Offset;
 use std::ops::Range;
 
-/// After this many further reads without a record, the consumer gets an empty batch, and continues behind it.
+/// After this many further reads without a record, the consumer gets an empty batch, and continues
+/// after it.
 const FURTHER_READS_MAX: usize = 64;
-/// The version of Fetch that kafka-go sends. Consumers with a later one get no stand-in.
+/// The version of Fetch that kafka-go sends. Consumers with a later version get no stand-in.
 pub const KAFKA_GO_VERSION: i16 = 10;
-/// The shard decompresses at most so many bytes of a batch to find its last record. A larger batch is sent as it is.
+/// The shard decompresses at most this many bytes of a batch to find its last record. A larger
+/// batch is sent as it is.
 const INSPECTED_BYTES_MAX: usize = 1 << 20;
 
-/// What a consumer gets of a read. If the read has no record, the log is read on up to `end`, `bytes_max` at a time.
-/// As with [`Log::read`], the result is empty if the next batch is larger.
+/// The part of a read that a consumer gets. If the read has no record, reading continues up to
+/// `end`, `bytes_max` at a time. As with [`Log::read`], the result is empty if the next batch is
+/// larger.
 pub(super) async fn for_consumer(
     log: &Log,
     read: ReadOut,
@@ -40,7 +44,7 @@ pub(super) async fn for_consumer(
     Ok(read)
 }
 
-/// The same without further reads.
+/// As `for_consumer`, without further reads.
 pub(super) fn thin(read: ReadOut) -> ReadOut {
     let parts = without_empty_batches(read.parts);
     ReadOut { bytes: parts.iter().map(Bytes::len).sum(), parts, ..read }
@@ -48,11 +52,13 @@ pub(super) fn thin(read: ReadOut) -> ReadOut {
 
 /// Replaces a response that has one batch, and no record from the fetch offset `from` on.
 ///
-/// kafka-go learns the last offset of a batch only from a record, and only if the batch is not compressed. The record of the
-/// stand-in takes it past the batch. At offset 0, no offset is left for that record, and kafka-go goes on at offset 1 by itself.
+/// kafka-go learns the last offset of a batch only from a record, and only if the batch is not
+/// compressed. The record of the stand-in moves kafka-go past the batch. At offset 0, no offset is
+/// left for that record, and kafka-go continues at offset 1 by itself.
 ///
-/// Before [`KAFKA_GO_VERSION`], only an empty batch is replaced. kafka-python 2.0 fails at an empty batch, but it can read the
-/// others, and would give the record of the stand-in to the application's deserializers.
+/// Before [`KAFKA_GO_VERSION`], only an empty batch is replaced. kafka-python 2.0 fails at an empty
+/// batch, but it can read the other batches, and would give the record of the stand-in to the
+/// application's deserializers.
 pub fn replace_if_without_records(parts: &mut Vec<Bytes>, from: Offset, version: i16) {
     let bytes: usize = parts.iter().map(Bytes::len).sum();
     let Some((_, header)) = headers(parts).next() else { return };
@@ -103,7 +109,7 @@ fn without_empty_batches(parts: Vec<Bytes>) -> Vec<Bytes> {
     kept
 }
 
-/// Where the empty batches are, except the last batch.
+/// The positions of the empty batches, except the last batch.
 fn empty_batches(parts: &[Bytes]) -> Vec<Range<usize>> {
     let end: usize = parts.iter().map(Bytes::len).sum();
     let empty = headers(parts).filter(|(batch, header)| header.count == 0 && batch.end < end);

@@ -1,6 +1,7 @@
 //! Counts the memory of a fetch response, from before the read of its records until they are sent.
 //!
-//! Invariant: a response counts with the whole of each buffer that it has a slice of, wherever the buffer is from.
+//! Invariant: a response is charged the whole size of each buffer that it has a slice of, wherever
+//! the buffer is from.
 
 use bytes::Bytes;
 use flowstone_base::budget::{Budget, Held};
@@ -8,18 +9,20 @@ use flowstone_runtime::Buffer;
 use flowstone_store::ReadOut;
 use std::rc::Rc;
 
-/// The smallest read from disk that is worthwhile: what the store reads at once for a small request.
+/// The smallest worthwhile read from disk. The store reads this much at once for a small request.
 pub const DISK_READ_BYTES_MIN: usize = 64 * 1024;
 
 /// One response takes one in this many of the free bytes, so that some remain for the next.
 const SHARE: u64 = 16;
-/// Or one in this many of the bytes by which the free ones exceed the used ones. So a replay gets as much as it asks for.
+/// If the free bytes exceed the used bytes, a response may instead take one in this many bytes of
+/// the difference. So a consumer that replays a log gets as much as it asks for.
 const PLENTY_SHARE: u64 = 4;
 /// Records keep at most this many times their size in memory. Otherwise they are copied out of their buffers.
 const HELD_TIMES_MAX: usize = 3;
-/// That copy is left to the encoder of the response, if the buffers have at most this size.
+/// The encoder of the response makes that copy, if the buffers have at most this size.
 const BORROWED_BYTES_MAX: usize = 64 << 10;
-/// The buffers count until then, so this needs an allowance of at least this size.
+/// The buffers count until the encoder has copied the records. So leaving the copy to the encoder
+/// needs an allowance of at least this size.
 const BORROWS_FROM_BYTES: usize = 2 << 20;
 
 /// The memory that a read of `bytes` of records may need.
@@ -32,9 +35,9 @@ pub fn memory_for(bytes: usize) -> usize {
 pub struct ResponseBudgets {
     /// For all responses.
     pub common: Rc<Budget>,
-    /// Used while it has more room.
+    /// The reserve is used while it has more room than `common`.
     pub reserve: Rc<Budget>,
-    /// The most bytes that a response may wait for there.
+    /// The most bytes that a response may wait for in the reserve.
     pub reserve_bytes_max: usize,
 }
 
@@ -58,14 +61,14 @@ impl ResponseBudgets {
 
 /// The memory of one response.
 pub struct ResponseMemory {
-    /// It must live as long as the records.
+    /// The counted memory. It must live as long as the records.
     pub held: Held,
-    /// The part of it that is for the next read.
+    /// The part of `held` that is for the next read.
     granted: usize,
 }
 
 impl ResponseMemory {
-    /// How many more bytes it may take now.
+    /// How many more bytes the response may take now.
     pub fn left(&self) -> usize {
         let budget = self.held.budget();
         let own = self.held.bytes();
@@ -75,7 +78,8 @@ impl ResponseMemory {
         share.saturating_sub(own) as usize
     }
 
-    /// Reserves up to `bytes` for reads on any shard. [`ResponseMemory::give_back`] takes what they leave.
+    /// Reserves up to `bytes` for reads on any shard. [`ResponseMemory::give_back`] takes back the
+    /// unused bytes.
     pub fn allow(&mut self, bytes: usize) -> Allowance {
         let more = bytes.min(self.left());
         self.held.set(self.held.bytes() + more as u64);
@@ -93,7 +97,7 @@ impl ResponseMemory {
 pub struct Allowance(pub(crate) usize);
 
 impl Allowance {
-    /// How many are left.
+    /// How many bytes are left.
     pub fn bytes(&self) -> usize {
         self.0
     }
@@ -103,7 +107,7 @@ impl Allowance {
         self.0 / 4 * 3
     }
 
-    /// Counts records, which are no larger than what is left.
+    /// Charges records to the allowance. They must not be larger than the bytes that are left.
     pub(super) fn spend(&mut self, records: &mut ReadOut) -> Kept {
         let kept = if records.held_bytes <= self.0.min(records.bytes * HELD_TIMES_MAX) {
             Kept::InPlace
@@ -126,16 +130,17 @@ impl Allowance {
 /// How a response keeps the records of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kept {
-    /// They stay in their buffers until they are sent.
+    /// The records stay in their buffers until they are sent.
     InPlace,
-    /// They stay in their much larger buffers until the encoder copies them into the response.
+    /// The records stay in their much larger buffers until the encoder copies them into the
+    /// response.
     Borrowed,
-    /// They were copied out of their buffers.
+    /// The records were copied out of their buffers.
     Copied,
 }
 
-/// A large copy takes the shard's own pages, which the cache can use again. The allocator would keep them resident after the response
-/// is sent or parked, beside a cache that has grown again.
+/// A large copy uses the shard's own pages, which the cache can reuse. The allocator would keep its
+/// pages resident after the response is sent or parked, while the cache grows again.
 fn copy_of(records: &ReadOut) -> Bytes {
     if records.bytes < DISK_READ_BYTES_MIN {
         return records.parts.concat().into();

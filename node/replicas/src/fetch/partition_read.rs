@@ -56,7 +56,7 @@ pub struct PartitionRead {
     /// Whether the follower must get a response even without records, for example to learn a new
     /// high watermark.
     pub has_news: bool,
-    /// Whether the partition is *at rest*: a read behind `parts` finds nothing new until the
+    /// Whether the partition is *at rest*: a read after `parts` finds nothing new until the
     /// partition changes.
     pub is_at_rest: bool,
     /// How many nanoseconds the read has waited, and for what.

@@ -1,7 +1,8 @@
 //! The partitions that a connection fetches, and which of them the next response must look at.
 //!
-//! A partition of a session rests once the client has all that there is to tell. Only its watch, or a request that names it,
-//! makes it due again. Without a session, all partitions are due in each request.
+//! A partition of a session rests once the client has all its records and offsets. Only its watch,
+//! or a request that names it, makes it due again. Without a session, all partitions are due in
+//! each request.
 //!
 //! A partition may also rest behind the records that it has just sent. A consumer's partition does
 //! so once the next request names their end. A follower that acknowledges responses names nothing:
@@ -52,17 +53,17 @@ pub struct Places<K> {
 
 /// One partition that a connection fetches.
 pub struct Place<K> {
-    /// What the client wants from it.
+    /// What the client wants from the partition.
     pub wanted: Wanted<K>,
     found: Option<(u64, Result<Found, Box<Refusal>>)>,
-    /// What lookups have noted of the topic's name. It outlasts the topic.
+    /// The topic's name, if a lookup has noted it. It is kept after the topic is deleted.
     topic_name: Option<Arc<str>>,
     watch: Watch,
     said: Option<Said>,
     is_due: bool,
-    /// The number of the last request that has named it.
+    /// The number of the last request that has named the partition.
     named_in: u64,
-    /// It rests if the next request names this offset.
+    /// The partition rests if the next request names this offset.
     rests_at: Option<i64>,
     /// Whether it is in `flushed`.
     is_flushed: bool,
@@ -79,14 +80,15 @@ pub struct Found {
     pub owner: usize,
 }
 
-/// What answers depend on, besides the partitions themselves.
+/// The state on which responses depend, besides the partitions themselves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Standpoint {
     /// The follower and its broker epoch. `None` for a consumer.
     pub follower: Option<(NodeId, i64)>,
     /// Which records the client gets.
     pub isolation: Isolation,
-    /// Changes when the client's permissions must be checked again, also for partitions without traffic.
+    /// Changes when the client's permissions must be checked again, even for partitions without
+    /// traffic.
     pub access: [Option<u64>; 3],
     /// The shard, and the generation of its metadata.
     pub metadata: (usize, u64),
@@ -97,7 +99,7 @@ pub struct Standpoint {
 pub enum Outcome {
     /// Nothing until the partition changes.
     Rests,
-    /// Records, or something else that may not be the last.
+    /// Records, or other news, after which more may follow.
     GoesOn,
     /// All records that a consumer may read. They end at this offset.
     RestsAt(i64),
@@ -108,9 +110,9 @@ pub enum Outcome {
         /// Whether nothing follows until the partition changes.
         rests: bool,
     },
-    /// No room for its records.
+    /// The response has no room for the partition's records.
     LeftOut,
-    /// Its records are on their way from tiered storage.
+    /// The partition's records are on their way from tiered storage.
     AwaitsStore,
     /// An error.
     Refused,
@@ -147,19 +149,21 @@ impl<K> Place<K> {
         self.topic_name.as_deref()
     }
 
-    /// What a read leaves at the partition.
+    /// The watch that a read leaves at the partition.
     pub const fn watch(&self) -> &WatchRef {
         self.watch.as_ref()
     }
 
-    /// A follower that tells its high watermark now knows that of the response.
+    /// Notes that a follower which reports its high watermark now knows the high watermark of the
+    /// response.
     fn note_high_watermark(&mut self) {
         if let Some(said) = self.said.filter(|_| self.wanted.high_watermark != i64::MAX) {
             self.wanted.high_watermark = said.high_watermark;
         }
     }
 
-    /// Notes what the response says of it. Returns whether the last response said something else.
+    /// Notes the offsets that the response reports for the partition. Returns whether the last
+    /// response reported other offsets.
     pub fn says(&mut self, now: Said) -> bool {
         self.said.replace(now) != Some(now)
     }
@@ -176,12 +180,12 @@ impl<K> Places<K> {
         (0..self.due.len()).map(|at| self.at(at))
     }
 
-    /// One of them.
+    /// The due partition at this index.
     pub fn at(&self, at: usize) -> &Place<K> {
         self.slots[self.due[at] as usize].as_ref().expect("what is due exists")
     }
 
-    /// The same, to note what the response says.
+    /// As `at`, but mutable, to note what the response says.
     pub fn at_mut(&mut self, at: usize) -> &mut Place<K> {
         self.slots[self.due[at] as usize].as_mut().expect("what is due exists")
     }
@@ -191,7 +195,8 @@ impl<K> Places<K> {
         &self.changes
     }
 
-    /// Makes the partitions due that have changed, or all if the client's permissions may have.
+    /// Makes the changed partitions due. Makes all partitions due if the client's permissions may
+    /// have changed.
     pub fn refresh(&mut self, standpoint: Standpoint) {
         let Self { slots, due, changes, .. } = self;
         changes.take(|slot| make_due(slots, due, slot));
@@ -205,7 +210,8 @@ impl<K> Places<K> {
         }
     }
 
-    /// Has all partitions looked up and read again. With `is_other_reader`, earlier watches do not count.
+    /// Makes all partitions due for a new lookup and a new read. With `is_other_reader`, earlier
+    /// watches do not count.
     pub fn outdate(&mut self, is_other_reader: bool) {
         self.lookups += 1;
         for slot in (0..).take(self.slots.len()) {
@@ -231,8 +237,8 @@ impl<K> Places<K> {
         }
     }
 
-    /// The fetch of a session waits. Its later rounds skip the partitions that are at rest with nothing new to say. `resting` has an
-    /// item for each partition that is due.
+    /// Notes that the fetch of a session waits. Its later rounds skip the partitions that are at
+    /// rest and have no news. `resting` has an item for each partition that is due.
     pub fn rest_unchanged(&mut self, mut resting: impl Iterator<Item = Option<Said>>) {
         self.due.retain(|slot| {
             let place = self.slots[*slot as usize].as_mut().expect("what is due exists");
@@ -245,7 +251,7 @@ impl<K> Places<K> {
         });
     }
 
-    /// The response is not sent. Its partitions stay due.
+    /// Notes that the response is not sent. Its partitions stay due.
     pub fn unanswered(&mut self, is_session: bool) {
         let outcome =
             |place: &Place<K>| place.found().map_or(Outcome::Refused, |_| Outcome::GoesOn);
@@ -318,7 +324,7 @@ impl<K> Places<K> {
         slot
     }
 
-    /// A request names the partition of this slot.
+    /// Notes that a request names the partition of this slot.
     pub(super) fn update(&mut self, slot: u32, wanted: Wanted<K>) {
         let place = self.slots[slot as usize].as_mut().expect("the session has it");
         let Wanted { offset, durable, .. } = wanted;
@@ -330,7 +336,8 @@ impl<K> Places<K> {
         make_due(&mut self.slots, &mut self.due, slot);
     }
 
-    /// The request has named all of its partitions. Those that continue behind their last records rest.
+    /// Call this after the request has named all its partitions. The partitions that continue right
+    /// after their last records begin to rest.
     pub(super) fn rest_continued(&mut self) {
         self.due.retain(|slot| {
             let place = self.slots[*slot as usize].as_mut().expect("what is due exists");
@@ -389,7 +396,7 @@ impl<K: PartialEq> Places<K> {
     }
 }
 
-/// A slot may be empty, or have another partition by now. Then one read is made in vain.
+/// A slot may be empty, or have another partition by now. That only costs one unneeded read.
 fn make_due<K>(slots: &mut [Option<Place<K>>], due: &mut Vec<u32>, slot: u32) {
     if let Some(place) = &mut slots[slot as usize]
         && !std::mem::replace(&mut place.is_due, true)

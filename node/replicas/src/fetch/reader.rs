@@ -1,4 +1,4 @@
-//! Who fetches, and how far it may read: a consumer, or a follower.
+//! Who fetches (a consumer or a follower), and how far that reader may read.
 
 use super::session::Wanted;
 use super::watch::WatchRef;
@@ -13,7 +13,7 @@ use flowstone_types::{LeaderEpoch, NodeId, Offset};
 use flowstone_wire::StrBytes;
 use std::sync::Arc;
 
-/// The replica id with which followers answer too. A broker sends it for a repair.
+/// With this replica id, followers answer a fetch too. A broker sends it for a repair.
 pub const ANY_REPLICA: NodeId = NodeId(-2);
 
 /// Reads the `isolation_level` of a request.
@@ -26,13 +26,14 @@ pub fn isolation(level: i8) -> Isolation {
 pub enum Reader {
     /// A consumer.
     Consumer {
-        /// Who it is, for its turns at tiered storage.
+        /// Identifies the consumer, for its turns at tiered storage.
         id: ConsumerId,
         /// Which records it may get.
         isolation: Isolation,
         /// Its rack. `None` before Fetch v11; then only leaders answer.
         rack: Option<StrBytes>,
-        /// The racks of the brokers, if it may be sent to a replica that is near (KIP-392).
+        /// The image with the racks of the brokers, if the consumer may be sent to a nearby replica
+        /// (KIP-392).
         racks: Option<Arc<Image>>,
         /// Whether it has sent [`ANY_REPLICA`].
         is_repair: bool,
@@ -43,13 +44,15 @@ pub enum Reader {
         node: NodeId,
         /// Its broker epoch; -1 if it is unknown.
         broker_epoch: i64,
-        /// Whether the fetch has just arrived. Only then do its offsets say what the follower has.
+        /// Whether the fetch has just arrived. Only then do its offsets show which records the
+        /// follower has.
         is_new: bool,
         /// Whether it acknowledges the responses of a session, instead of naming its new positions.
         acknowledges: bool,
         /// How many of its earlier fetches had no response when it sent this one.
         unanswered: u8,
-        /// Whether one of those responses has records. The follower has memory for one such response, so this fetch only tells what is durable.
+        /// Whether one of those responses has records. The follower has memory for one such
+        /// response, so this fetch only reports which records are durable.
         only_reports: bool,
     },
 }
@@ -62,7 +65,7 @@ pub enum MayRead {
     Next(NextData),
     /// Nothing here. This replica is nearer (KIP-392).
     Elsewhere(NodeId),
-    /// Nothing: a follower does not copy what is only in tiered storage (KIP-405).
+    /// Nothing, because a follower does not copy records that are only in tiered storage (KIP-405).
     Moved,
 }
 
@@ -80,7 +83,7 @@ impl Reader {
         }
     }
 
-    /// Which consumer it is.
+    /// The consumer's id. `None` for a follower.
     pub fn consumer(&self) -> Option<ConsumerId> {
         match self {
             Self::Consumer { id, .. } => Some(*id),
@@ -103,12 +106,14 @@ impl Reader {
         matches!(self, Self::Consumer { is_repair: true, .. })
     }
 
-    /// Whether it stores the batches in a replica. It then needs the empty ones, and must know which tombstones are gone.
+    /// Whether the reader stores the batches in a replica. It then needs the empty batches, and
+    /// must know which tombstones were removed.
     pub fn is_replica(&self) -> bool {
         self.is_follower() || self.is_repair()
     }
 
-    /// Whether it gets no records of this partition now, such as under a replication throttle.
+    /// Whether the reader gets no records of this partition now, such as under a replication
+    /// throttle.
     #[inline]
     pub fn is_held_back(&self, partition: &Partition) -> bool {
         match self {
@@ -181,7 +186,7 @@ impl Reader {
         }
     }
 
-    /// The end of what it may read.
+    /// The end offset of the records that the reader may read.
     #[inline]
     pub fn end_of(&self, partition: &Partition) -> Offset {
         match self {
@@ -190,7 +195,7 @@ impl Reader {
         }
     }
 
-    /// Its fetch of one partition. `None` for a consumer.
+    /// The follower's fetch of one partition. `None` for a consumer.
     #[inline]
     pub fn follower_fetch<K>(&self, wanted: &Wanted<K>) -> Option<FollowerFetch> {
         let Self::Follower { node, broker_epoch, unanswered, .. } = *self else { return None };
@@ -208,7 +213,7 @@ impl Reader {
         })
     }
 
-    /// What it may read (KIP-320 for the epochs).
+    /// What the reader may read. The leader epochs are checked as in KIP-320.
     pub fn reads<K>(&self, partition: &Partition, wanted: &Wanted<K>) -> Result<MayRead, Refusal> {
         let offset = Offset(wanted.offset);
         match self {
@@ -242,7 +247,7 @@ impl Reader {
     }
 }
 
-/// Every negative value means "not told", as in Kafka's `FetchRequest.optionalEpoch`.
+/// Every negative value means "no epoch", as in Kafka's `FetchRequest.optionalEpoch`.
 fn epoch(epoch: i32) -> Option<LeaderEpoch> {
     (epoch >= 0).then_some(LeaderEpoch(epoch))
 }

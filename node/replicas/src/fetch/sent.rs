@@ -23,9 +23,9 @@ pub struct Sent {
 /// The responses of one session.
 #[derive(Default)]
 pub struct Responses {
-    /// How many were made.
+    /// How many responses were made.
     count: u64,
-    /// The last one with records. 0 if there is none.
+    /// The last response with records. 0 if there is none.
     last_with_records: u64,
     /// The oldest comes first.
     unacknowledged: VecDeque<Sent>,
@@ -37,13 +37,13 @@ impl Responses {
         self.count + 1
     }
 
-    /// The current response has the records of this partition below `end`.
+    /// Notes that the current response has the records of this partition below `end`.
     pub fn add(&mut self, slot: u32, end: i64) {
         self.last_with_records = self.current();
         self.unacknowledged.push_back(Sent { response: self.current(), slot, end });
     }
 
-    /// The current response is complete.
+    /// Notes that the current response is complete.
     pub const fn finish(&mut self) {
         self.count += 1;
     }

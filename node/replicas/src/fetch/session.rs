@@ -85,7 +85,8 @@ pub struct Asked {
     pub epoch: i32,
     /// Whether another broker asks.
     pub is_follower: bool,
-    /// Whether the request has a name that is longer than any topic's. The room counts partitions, not bytes, so it has none for such a name.
+    /// Whether the request has a name that is longer than any topic's. The room counts partitions,
+    /// not bytes, so it has no space for such a name.
     pub has_long_name: bool,
 }
 
@@ -197,7 +198,7 @@ impl<K: Clone + Eq + Hash> Sessions<K> {
         })
     }
 
-    /// The client has logged in again, and may have other permissions.
+    /// Notes that the client has logged in again, and may have other permissions.
     pub fn outdate(&mut self) {
         self.plain = None;
         if let Some(session) = &mut self.open {

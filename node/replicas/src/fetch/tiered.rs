@@ -21,7 +21,7 @@ pub(super) enum NotRead {
     Coming,
     /// Local retention has deleted a segment during the read. The next fetch finds its copy.
     Moved,
-    /// It has failed.
+    /// The read has failed.
     Refused(Refusal),
 }
 
@@ -98,7 +98,7 @@ pub async fn offset_for_timestamp(
     found.map_err(|refusal| partition.for_client(refusal))
 }
 
-/// The same for the largest timestamp.
+/// As `offset_for_timestamp`, for the largest timestamp.
 pub async fn offset_of_max_timestamp(
     partition: &Partition,
     below: Offset,

@@ -1,7 +1,7 @@
-//! What a fetch wants from one partition, and what it was told last.
+//! What a fetch wants from one partition, and what the last response reported for it.
 
-/// One partition that a consumer wants, as its request says. A leader moves it for a follower
-/// that acknowledges responses.
+/// One partition that a consumer wants, as its request says. The leader advances the offsets itself
+/// for a follower that acknowledges responses.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Wanted<K> {
     /// The partition.
@@ -11,7 +11,7 @@ pub struct Wanted<K> {
     /// The end of a follower's durable records. It is below `offset` until the follower has
     /// acknowledged the records that it was sent.
     pub durable: i64,
-    /// Maximum number of bytes to return from it.
+    /// The most bytes to return from the partition.
     pub max_bytes: i32,
     /// The leader epoch that the consumer knows; -1 for none.
     pub current_leader_epoch: i32,
@@ -19,7 +19,7 @@ pub struct Wanted<K> {
     pub last_fetched_epoch: i32,
     /// The log start offset of a follower.
     pub log_start: i64,
-    /// The high watermark of a follower; `i64::MAX` if it does not tell it.
+    /// The high watermark of a follower. It is `i64::MAX` if the follower does not report it.
     pub high_watermark: i64,
 }
 
@@ -39,8 +39,8 @@ impl<K> Wanted<K> {
     }
 }
 
-/// What the last answer for a partition said. If that has not changed, the next response leaves the partition
-/// out.
+/// The offsets in the last response for a partition. If they have not changed, the next response
+/// leaves the partition out.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Said {
     /// The high watermark in that answer.

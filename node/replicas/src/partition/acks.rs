@@ -13,12 +13,14 @@ use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, ready};
 
-/// The leader's commits that are remembered until the followers have their records. Further ones count as part of the last.
+/// The most commits of the leader that are remembered until the followers have their records.
+/// Further commits count as part of the last one.
 const FLUSHES_MAX: usize = 16;
 
 type Outcome = Result<(), NotCommitted>;
 
-/// Is told whether the records of a produce are as safe as its producer wants.
+/// The sending end of a produce's acknowledgement. It is told whether the records are as safe as
+/// the producer wants.
 pub struct Ack {
     sender: local::Sender<(Outcome, Option<CommitWait>)>,
     wanted: Wanted,
@@ -28,12 +30,12 @@ pub struct Ack {
 pub struct Acknowledged {
     receiver: local::Receiver<(Outcome, Option<CommitWait>)>,
     wanted: Wanted,
-    /// `None` for a stand-in.
+    /// The replica that the produce waits for. `None` for a stand-in.
     awaited: Option<Weak<dyn Awaited>>,
     wait: Option<CommitWait>,
 }
 
-/// A wait for the records below `end`.
+/// A produce's wait for the records below `end`.
 #[derive(Clone, Copy)]
 pub(super) struct Wanted {
     end: Offset,
@@ -49,13 +51,14 @@ pub(super) trait Awaited {
 /// How the records of a produce have waited since their append.
 #[derive(Clone, Copy, Debug)]
 pub struct CommitWait {
-    /// When they were appended.
+    /// When the records were appended.
     pub began: Instant,
-    /// When they were durable on the leader, or else `ended`.
+    /// When the records were durable on the leader. It equals `ended` if they were not durable by
+    /// then.
     pub durable: Instant,
     /// When the wait ended.
     pub ended: Instant,
-    /// The cause of the longer of its two parts.
+    /// The cause of the longer part of the wait, which is the part before or after `durable`.
     pub cause: Cause,
 }
 
@@ -86,7 +89,7 @@ impl Ack {
         let _ = self.sender.send((outcome, None)); // The client may be gone.
     }
 
-    /// Ends the wait. The receiver may be gone, and the append is done all the same.
+    /// Ends the wait. The receiver may be gone, but the append is done anyway.
     pub(super) fn send(self, outcome: Outcome, awaited: &impl Awaited) {
         let _ = self.sender.send((outcome, Some(awaited.commit_wait(self.wanted))));
     }
@@ -158,7 +161,7 @@ impl Replication {
         let ended = turn_began();
         let durable = match self.flushes.iter().find(|(flushed, _)| *flushed >= end) {
             Some((_, at)) => began.max(*at),
-            // A retry of records that were durable before this broker led.
+            // The produce is a retry of records that were durable before this broker led.
             None if has_followers(replica) && replica.log().durable >= end => began,
             None => ended,
         };
@@ -183,7 +186,7 @@ impl Replication {
     }
 }
 
-/// Whether it leads, and has other replicas.
+/// Whether the replica leads, and has followers.
 #[inline]
 pub(super) fn has_followers<A, W>(replica: &Replica<A, W>) -> bool {
     matches!(replica.role(), Role::Leader(leader) if !leader.followers().is_empty())

@@ -1,4 +1,5 @@
-//! What a partition does while another broker leads it: it fetches, and copies what it gets.
+//! What a partition does as a follower: it fetches from the leader, and appends the fetched
+//! batches.
 
 use super::Partition;
 use super::shell::{Core, EpochsOf, compacted};
@@ -12,11 +13,12 @@ use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The shortest pause before a new leader is asked again that does not know of its leadership yet.
+/// The shortest pause before a new leader is asked again, if it does not know yet that it leads.
 const NEW_LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 impl Partition {
-    /// Zero while the log is cut, which may lower its start. The replica would keep the former one.
+    /// The log start offset, or zero while the log is being truncated. A truncation may lower the
+    /// start, and the replica would keep the former value.
     pub(super) fn settled_log_start(&self) -> Offset {
         let is_cut = fetching(&self.shell.replica()) == Some(Fetching::Truncating);
         if is_cut { Offset::ZERO } else { self.log.log_start() }
@@ -71,7 +73,8 @@ impl Partition {
         self.shell.source()
     }
 
-    /// Has its fetcher look at this replica after a pause, unless the leader epoch has changed by then.
+    /// Makes the fetcher check this replica after a pause, unless the leader epoch has changed by
+    /// then.
     pub fn fetch_after(&self, pause: Duration) {
         let shell = Rc::clone(&self.shell);
         let epoch = self.leader_epoch();
@@ -92,11 +95,12 @@ impl Partition {
         if now.since(since) >= self.shell.replica().rules().fetch_backoff {
             return self.fetch_failed(asked, FetchError::Other);
         }
-        // A leader that has many logs to open is not kept busy by these questions.
+        // The pause grows, so that these fetches do not slow down a leader that has many logs to
+        // open.
         self.fetch_after(NEW_LEADER_PAUSE.max(now.since(since) / 2));
     }
 
-    /// The leader of `epoch` has told where its log starts and ends.
+    /// The leader of `epoch` has reported where its log starts and ends.
     pub fn leader_range(&self, epoch: LeaderEpoch, range: LeaderRange) {
         if self.shell.holds_inputs() {
             return;
@@ -116,13 +120,13 @@ impl Partition {
         self.shell.set_alarm();
     }
 
-    /// The leader of `epoch` has told its high watermark.
+    /// The leader of `epoch` has reported its high watermark.
     pub fn leader_committed(&self, epoch: LeaderEpoch, high_watermark: Offset) {
         self.shell
             .tell(move |replica, effects| replica.leader_committed(epoch, high_watermark, effects));
     }
 
-    /// The question for the range of the leader's log failed.
+    /// The request for the range of the leader's log has failed.
     pub fn leader_range_failed(&self, epoch: LeaderEpoch) {
         let asked = {
             let replica = self.shell.replica();
@@ -149,7 +153,8 @@ impl Partition {
         self.shell.tick();
     }
 
-    /// How many records this follower is behind its leader. `None` if it is no follower, or does not know.
+    /// How many records this follower is behind its leader. `None` if it is not a follower, or does
+    /// not know.
     pub fn lag(&self) -> Option<u64> {
         self.shell.lag()
     }

@@ -1,6 +1,7 @@
 //! Gives a partition to another shard, with its log, its replica, and the produces and fetches that wait for it.
 //!
-//! Invariant: no task of the old shard refers to the partition. A partition that is still in use stays.
+//! Invariant: no task of the old shard refers to the partition. A partition that is still in use
+//! stays on its shard.
 
 use super::Partition;
 use super::shell::{Ack, Shell};
@@ -26,7 +27,7 @@ pub struct DetachedPartition {
 }
 
 impl Partition {
-    /// Whether its log is paused, and only `self` refers to it.
+    /// Whether the partition's log is paused, and only `self` refers to the partition.
     pub(crate) fn may_detach(self: &Rc<Self>) -> bool {
         Rc::strong_count(self) == 1
             && Rc::strong_count(&self.log) == 1
@@ -35,9 +36,10 @@ impl Partition {
             && self.shell.remote.get().is_none_or(|remote| !remote.is_in_doubt())
     }
 
-    /// Ends its life on this shard. [`Partition::may_detach`] must allow it.
+    /// Removes the partition from this shard. [`Partition::may_detach`] must allow that.
     pub(crate) fn detach(self: Rc<Self>, number: impl FnMut(Ack) -> u64) -> DetachedPartition {
-        // Without `..`, so that a new field does not compile until it moves, or is named as one that begins anew.
+        // The pattern has no `..`. So a new field does not compile until it is either moved, or
+        // listed here as reset.
         let Self { id, log, traffic, shell, throttled, topic: _, refused: _ } =
             Rc::into_inner(self).expect("nothing else refers to it");
         let watches = shell.watches.take();
@@ -50,7 +52,7 @@ impl Partition {
 }
 
 impl DetachedPartition {
-    /// Has the partition go on with this store, on broker `me`.
+    /// Resumes the partition with this store, on broker `me`.
     pub(crate) fn attach(
         self,
         me: NodeId,

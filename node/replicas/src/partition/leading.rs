@@ -35,7 +35,7 @@ impl Partition {
     }
 
     /// Notes a follower's acknowledgement of records. Returns whether its fetch must read this
-    /// partition, because there is something to tell or to ask.
+    /// partition, because the leader has news or a question for the follower.
     pub fn follower_flushed(&self, fetch: &FollowerFetch) -> bool {
         let epochs = EpochsOf(&self.log);
         let now = turn_began();
@@ -137,7 +137,7 @@ impl Partition {
     }
 }
 
-/// The partition forgets a wait when this is dropped, also if the waiting future is cancelled.
+/// The partition forgets a wait when this is dropped, even if the waiting future is cancelled.
 struct RegisteredWait<'a> {
     partition: &'a Partition,
     key: WaitKey,

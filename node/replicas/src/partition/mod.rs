@@ -196,7 +196,7 @@ impl Partition {
         self.shell.replica().leader_epoch()
     }
 
-    /// Whether the partition can take records. A leader cannot while its log has a later leader
+    /// Whether the partition can take records. A leader takes none while its log has a later leader
     /// epoch than the metadata.
     pub fn is_writable(&self) -> bool {
         let is_fenced = self.is_led() && self.log.latest_epoch() > Some(self.leader_epoch());
@@ -391,8 +391,9 @@ impl Partition {
         if !matches!(answer, Ok(ConsumerAnswer::Next(_))) && read.offset > self.log.log_end() {
             self.admit(true)?;
         }
-        // A replica that continues behind tiered storage raises its high watermark before its log
-        // is emptied. The records that the log still has may never have been committed.
+        // A replica that continues after the records in tiered storage raises its high watermark
+        // before its log is emptied. The records that the log still has may never have been
+        // committed.
         if answer.is_ok() && self.is_truncating() && self.high_watermark() > self.log.log_end() {
             let why = "The replica is emptying its log to continue behind tiered storage.";
             return Err(Refusal::new(ErrorCode::NotLeaderOrFollower, why));

@@ -382,7 +382,8 @@ impl Shell {
         Some(Box::pin(async move { perform(&work, &log).await }))
     }
 
-    /// The log gets the new high watermark only after the effect that truncates it.
+    /// Whether the log has committed records from `offset` on. This uses the old high watermark,
+    /// because the log gets the new one only after the effect that truncates it.
     fn has_committed_from(&self, offset: Offset) -> bool {
         self.log().is_some_and(|log| log.has_committed_from(offset))
     }
@@ -505,7 +506,8 @@ impl Shell {
         self.source.get()
     }
 
-    /// How many records this follower is behind its leader. `None` if it is no follower, or does not know.
+    /// How many records this follower is behind its leader. `None` if it is not a follower, or does
+    /// not know.
     pub fn lag(&self) -> Option<u64> {
         match self.replica().role() {
             Role::Follower(follower) => follower.lag(),
@@ -532,7 +534,7 @@ impl Shell {
         }
     }
 
-    /// Takes the replica offline, also during disk work. Requests that wait for it fail.
+    /// Takes the replica offline, even during disk work. Requests that wait for it fail.
     pub fn end(&self, end: impl FnOnce(&mut Core, &mut Effects)) {
         if let Some(held) = &mut *self.held.borrow_mut() {
             held.clear(); // The waiting inputs would have no effect on an offline replica.
@@ -546,7 +548,7 @@ impl Shell {
     }
 }
 
-/// What compaction and tiered storage have done to a log.
+/// The state that compaction and tiered storage have left in a log, as the replica needs it.
 pub(super) fn compacted(log: &Log) -> Compacted {
     let remote_end = if log.has_remote_part() { log.local_start() } else { Offset::ZERO };
     Compacted { below: log.compacted_below(), remote_end, tombstones: log.tombstone_state() }

@@ -1,4 +1,5 @@
-//! What a leader does about silent followers, its slow disk, a lost controller, its own pause, and the request to hand over.
+//! How a leader handles silent followers, its slow disk, a lost controller, its own pause, and a
+//! request to hand over its leadership.
 
 use super::Partition;
 use super::shell::{Core, EpochsOf};
@@ -8,13 +9,15 @@ use flowstone_runtime::now;
 use flowstone_types::{Instant, LeaderEpoch, NodeId};
 
 impl Partition {
-    /// The partition was taken from the list of those that wait for followers. It returns to the list if it still waits.
+    /// Notes that the partition was taken from the list of partitions that wait for followers. It
+    /// returns to the list if it still waits.
     pub fn list_again(&self) {
         self.shell.is_listed.set(false);
         self.shell.set_alarm();
     }
 
-    /// Stops waiting for silent followers. Returns those that it proposes to remove from the ISR.
+    /// Stops waiting for silent followers. Returns the followers that the leader proposes to remove
+    /// from the ISR.
     pub fn remove_silent(&self, hearing: impl Fn(NodeId) -> Hearing, check: Check) -> Vec<NodeId> {
         self.shell.run(|replica, effects| replica.remove_silent(hearing, check, effects))
     }
@@ -52,7 +55,8 @@ impl Partition {
         self.shell.set_alarm();
     }
 
-    /// Returns once this replica no longer refuses producers for a hand-over: another one leads, or this one stays.
+    /// Returns once this replica no longer refuses producers for a hand-over. By then, another
+    /// replica leads, or this one stays the leader.
     pub async fn hand_over_ended(&self, until: Instant) {
         let has_ended = |replica: &Core| Ok((!replica.is_handing_over()).then_some(()));
         let _ = self.wait_for(On::Confirmation, until, has_ended).await; // The caller goes on in any case.
@@ -75,7 +79,7 @@ impl Partition {
         is_prepared
     }
 
-    /// No producer with `acks=0` is connected to this broker.
+    /// Notes that no producer with `acks=0` is connected to this broker.
     pub fn forget_acks_0(&self) {
         if self.replica().must_keep_leading() {
             self.shell.run(|replica, _| replica.forget_acks_0());

@@ -1,7 +1,7 @@
 //! Whether the replicas of a partition are throttled, and what that means (KIP-73).
 //!
-//! As in Kafka, all bytes of throttled replicas count, but only replicas that are not in sync have to wait. So a throttle
-//! takes nobody out of the ISR.
+//! As in Kafka, all bytes of throttled replicas count, but only replicas that are not in sync have
+//! to wait. So a throttle takes no replica out of the ISR.
 
 use super::Partition;
 use flowstone_base::settings::TopicSettings;
@@ -30,14 +30,14 @@ impl Partition {
         !is_in_sync && self.shell.throttles().leader.is_exceeded()
     }
 
-    /// A follower gets so many bytes.
+    /// Counts bytes that were sent to a follower, for the leader's throttle.
     pub fn has_sent(&self, bytes: usize) {
         if self.throttled.get().as_leader {
             self.shell.throttles().leader.record(bytes);
         }
     }
 
-    /// This follower got so many bytes.
+    /// Counts bytes that this follower has received, for the follower's throttle.
     pub fn has_received(&self, bytes: usize) {
         if self.throttled.get().as_follower {
             self.shell.throttles().follower.record(bytes);
@@ -49,8 +49,8 @@ impl Partition {
         self.throttled.get().as_follower && self.lag() != Some(0)
     }
 
-    /// Whether this follower must not fetch now. Then it does so after `replica.fetch.backoff.ms`. `is_in_isr` says whether
-    /// the metadata has it among the in-sync replicas.
+    /// Whether this follower must not fetch now. It then fetches after `replica.fetch.backoff.ms`.
+    /// `is_in_isr` says whether the metadata lists it among the in-sync replicas.
     pub fn puts_fetch_off(&self, is_in_isr: impl FnOnce() -> bool) -> bool {
         let must_wait =
             self.may_be_put_off() && !is_in_isr() && self.shell.throttles().follower.is_exceeded();

@@ -15,7 +15,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 impl Partition {
-    /// Its remote segments, if it is tiered or has been.
+    /// The partition's remote segments, if it is or was tiered.
     #[inline]
     pub fn remote(&self) -> Option<Rc<RemoteLog>> {
         self.shell.remote.get().cloned()
@@ -27,13 +27,15 @@ impl Partition {
         self.shell.remote.get().is_some() && offset < self.log.local_start()
     }
 
-    /// Whether tiered storage lets this leader append. A producer with `acks=0` never `retries`.
+    /// Whether tiered storage lets this leader append. `retries` is false for a producer with
+    /// `acks=0`.
     #[inline]
     pub(super) fn admit(&self, retries: bool) -> Result<(), Refusal> {
         self.shell.remote.get().map_or(Ok(()), |remote| remote.admit(retries))
     }
 
-    /// Whether this leader's log may be about to continue behind tiered storage, so that its end means nothing yet.
+    /// Whether this leader is comparing its log with tiered storage. The log may be about to
+    /// continue after the tiered records, so its end offset means nothing yet.
     pub(super) fn is_comparing(&self) -> bool {
         self.shell.remote.get().is_some_and(|remote| remote.is_comparing())
     }
@@ -54,7 +56,7 @@ impl Partition {
                 && has_remote_part =>
             {
                 let log = Log::clone(&self.log);
-                // After a failure, the next start does it again.
+                // After a failure, the next start tries again.
                 spawn(async move { drop(log.advance_log_start(log.local_start()).await) });
             }
             Some(_) | None => {}
@@ -62,7 +64,8 @@ impl Partition {
         self.shell.wake_remote();
     }
 
-    /// Whether its leader runs a release that takes the local start for the log start. No follower may adopt that.
+    /// Whether the leader runs a release that reports its local start as the log start offset. No
+    /// follower may adopt that offset.
     pub(crate) fn leader_hides_remote_records(&self) -> bool {
         self.shell.remote.get().is_some_and(|remote| {
             self.log.config().is_tiered
@@ -70,7 +73,8 @@ impl Partition {
         })
     }
 
-    /// Has this follower continue behind `part`, if it still asks the leader of `epoch` where to continue.
+    /// Makes this follower continue after `part`, if it still asks the leader of `epoch` where to
+    /// continue.
     pub(crate) fn skip_tiered(
         &self,
         epoch: LeaderEpoch,
@@ -86,7 +90,7 @@ impl Partition {
         }
     }
 
-    /// That is not possible now.
+    /// Notes that this follower cannot skip the tiered records now.
     pub(crate) fn cannot_skip_tiered(&self, epoch: LeaderEpoch, why: impl Display) {
         if self.replica().asks_range(epoch) {
             self.shell

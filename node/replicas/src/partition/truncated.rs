@@ -1,7 +1,8 @@
 //! Saves the records that a follower truncates, if they may have been acknowledged.
 //!
-//! Its leader may lack committed records after an unclean election, after a repair of the metadata, or because its disk is from a
-//! snapshot. A follower cannot tell which of these was intended, so it truncates in any case.
+//! The follower's leader may lack committed records after an unclean election, after a repair of
+//! the metadata, or because its disk is from a snapshot. A follower cannot tell which of these was
+//! intended, so it truncates in any case.
 
 use crate::replication::work::Work;
 use flowstone_runtime::sleep;
@@ -13,7 +14,8 @@ use tracing::{error, warn};
 /// The pause after a failed copy.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Returns once the records from `from` on may be removed. `loses_committed` says whether the leader lacks committed ones among them.
+/// Returns once the records from `from` on may be removed. `loses_committed` says whether the
+/// leader lacks committed records among them.
 pub async fn save(work: &Work, log: &Log, from: Offset, loses_committed: bool) {
     let (topic, partition) = (&**log.topic(), log.id().index);
     while matches!(log.state(), LogState::Online | LogState::Full) {

@@ -10,7 +10,7 @@ pub fn address(image: &Image, broker: NodeId, listener: &str) -> Option<Address>
     Some(Address { host: host.to_owned(), port })
 }
 
-/// The same without a copy.
+/// As `address`, without a copy.
 pub(super) fn host_and_port<'a>(
     image: &'a Image,
     broker: NodeId,

@@ -1,7 +1,8 @@
 //! Tells followers which new partitions have got a write, so that they open those logs first.
 //!
-//! A follower cannot fetch before its log is open, and thousands of new logs may wait for their turn. The leader sends it an
-//! OffsetForLeaderEpoch request for the partition. The answer does not matter, and Apache Kafka only refuses the request.
+//! A follower cannot fetch before its log is open, and thousands of new logs may wait for their
+//! turn. The leader sends the follower an OffsetForLeaderEpoch request for the partition. The
+//! answer does not matter, and Apache Kafka only refuses the request.
 
 use super::broker_address;
 use super::context::Context;
@@ -20,7 +21,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tracing::debug;
 
-/// A follower with few new logs fetches within this time, and is not told.
+/// A follower with few new logs fetches within this time, and needs no request.
 const PAUSE: Duration = Duration::from_millis(50);
 /// A follower that still has not fetched is told again, because it may have lacked the topic. The pause doubles up to this time.
 const AGAIN_AFTER_MAX: Duration = Duration::from_secs(1);

@@ -55,7 +55,8 @@ pub struct Session {
 struct Member {
     /// `None` once it was removed.
     position: Option<FetchPosition>,
-    /// The high watermark and the log start offset of the last answer. `None` if that was an error, or has not come.
+    /// The high watermark and the log start offset of the last answer. `None` if that answer was an
+    /// error, or has not come.
     told: Option<(Offset, Offset)>,
     /// The removed tombstones of the last answer.
     expired: Option<ExpiredBelow>,
@@ -88,23 +89,24 @@ struct Append {
 pub struct Asking {
     /// Counts the requests of all sessions on this connection.
     pub number: u64,
-    /// What has become of the earlier responses.
+    /// The follower's acknowledgement of the earlier responses.
     pub acknowledgement: Acknowledgement,
     /// The session id.
     pub id: i32,
     /// The session epoch.
     pub epoch: i32,
-    /// The replicas that are new in the session, or have another position. None of them flushes.
+    /// The replicas that are new in the session, or have another position. None of them is waiting
+    /// for a flush.
     pub named: Vec<(PartitionId, FetchPosition)>,
     /// The replicas that leave the session.
     pub forgotten: Vec<PartitionId>,
 }
 
-/// The answer for a replica. `None` if the leader owes one.
+/// The answer for a replica. `None` if the leader should have answered, but has not.
 pub type Answer = (PartitionId, Option<LeaderAnswer>);
 
 impl Asking {
-    /// Whether it builds on earlier requests.
+    /// Whether the request builds on earlier requests.
     pub fn is_incremental(&self) -> bool {
         self.epoch > OPENS
     }
@@ -115,7 +117,8 @@ impl Session {
         self.counts
     }
 
-    /// Where a replica is fetched. `None` if it is not, or if `asking` has asked for other records.
+    /// The position at which a replica is fetched. `None` if the replica is not fetched, or if
+    /// `asking` has asked for other records.
     pub fn position(&self, id: PartitionId, asking: &Asking) -> Option<FetchPosition> {
         self.replicas.get(&id).filter(|member| member.since <= asking.number)?.position
     }
@@ -278,7 +281,8 @@ impl Session {
         self.pacing.answered(leader, had_records, before, now);
     }
 
-    /// A request has failed, so nobody knows what the leader remembers. The next one replaces the session.
+    /// Notes that a request has failed, so the state of the leader's session is unknown. The next
+    /// request replaces the session.
     pub fn reset(&mut self) {
         self.epoch = OPENS;
         self.pacing = Pacing::default();
@@ -321,14 +325,14 @@ impl Member {
         self.is_in_step = is_in_step;
     }
 
-    /// Has the next request name or forget it.
+    /// Makes the next request name or forget this replica.
     fn list(&mut self, id: PartitionId, changed: &mut Vec<PartitionId>) {
         if !std::mem::replace(&mut self.is_changed, true) {
             changed.push(id);
         }
     }
 
-    /// What a response says by leaving it out.
+    /// The answer that a response implies by leaving this replica out.
     fn unchanged(&self) -> Option<LeaderAnswer> {
         let (high_watermark, log_start) = self.told?;
         let answer = LeaderAnswer::without_records(high_watermark, log_start);

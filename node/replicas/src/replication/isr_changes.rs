@@ -1,4 +1,5 @@
-//! Asks the controller for other ISRs. One request at a time has the changes of all partitions of the shard.
+//! Asks the controller to change ISRs. One request at a time carries the changes of all partitions
+//! of the shard.
 
 use super::context::Context;
 use crate::traffic::add;
@@ -121,7 +122,7 @@ fn answer(partition: AlteredPartition) -> Answer {
     })
 }
 
-/// Tells the partitions. Those without an answer send their change again.
+/// Gives the answers to the partitions. A partition without an answer sends its change again.
 fn answered(context: &Context, changes: Changes, answers: &mut BTreeMap<PartitionId, Answer>) {
     let counts = &context.replicas.work.isrs;
     let mut shrunk = 0_u64;

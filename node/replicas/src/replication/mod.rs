@@ -40,8 +40,9 @@ use flowstone_runtime::{deadline, now, spawn};
 use std::fmt::Display;
 use std::rc::Rc;
 
-/// The most connections that one shard of a follower has to one leader. Flowstone 0.1.0 has so many. This release has one for each
-/// [`work::Class`], one for ranges, one during a repair, and one on which a leader probes a follower.
+/// The most connections that one shard of a follower has to one leader. Flowstone 0.1.0 opens this
+/// many. This release has one for each [`work::Class`], one for ranges, one during a repair, and
+/// one on which a leader probes a follower.
 pub const CONNECTIONS_OF_A_SHARD: usize = 9;
 
 /// Starts the tasks of a shard. They end when the node stops.

@@ -1,8 +1,10 @@
 //! When a follower sends its next fetch to a leader, and how long the fetch waits there.
 //!
-//! A leader that pipelines answers a waiting fetch as soon as the next one arrives. So the follower can always have a fetch waiting,
-//! and still tell at once what has become durable. That takes two fetches for one append. If the leader had to wait for the last
-//! records, more will hardly come during their flush: the follower then flushes first, and one fetch does both jobs.
+//! A leader that pipelines answers a waiting fetch as soon as the next one arrives. So the follower
+//! can always have a fetch waiting, and still report at once which records have become durable.
+//! That takes two fetches for one append. If the leader had to wait for the last records, more
+//! records will hardly come during the flush. The follower then flushes first, and one fetch does
+//! both jobs.
 //!
 //! Any other leader, such as Apache Kafka, gets one fetch at a time, and the follower always flushes first.
 //!
@@ -13,21 +15,24 @@ use flowstone_types::Instant;
 use flowstone_wire::pipelining::Pipelining;
 use std::time::Duration;
 
-/// A fetch waits at most this long for a flush, and a flushed replica for a leader that does not pipeline.
+/// A fetch waits at most this long for a flush. A flushed replica also waits at most this long for
+/// a leader that does not pipeline.
 const FLUSH_WAIT_MAX: Duration = Duration::from_millis(5);
-/// From this many replicas on, a fetch waits longer: without traffic, their fetches are all that a broker does.
+/// From this many replicas on, a fetch waits longer at the leader. Without traffic, these fetches
+/// are all the work that a broker does.
 const MANY_REPLICAS: usize = 256;
-/// By at most this much. A leader without a controller takes a follower for gone that is a second late.
+/// The wait is extended by at most this much. A leader without a controller treats a follower as
+/// gone once it is a second late.
 const LONGER_BY_MAX: Duration = Duration::from_millis(500);
 
-/// The replicas of a connection.
+/// Counts of the replicas that one connection fetches.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Counts {
-    /// All of them.
+    /// All replicas.
     pub replicas: usize,
-    /// Those with records that are not durable yet.
+    /// The replicas with records that are not durable yet.
     pub flushing: usize,
-    /// Those among them that the leader's session does not have until their flush ends.
+    /// The flushing replicas that are left out of the leader's session until their flush ends.
     pub left_out: usize,
 }
 
@@ -38,9 +43,10 @@ pub struct Pacing {
     pipelines: Option<bool>,
     /// Requests whose responses have not been given to the replicas yet.
     in_flight: u8,
-    /// Whether one of them may get records. The leader sends none for a request that has crossed a response with records.
+    /// Whether a request in flight may get records. The leader sends no records for a request that
+    /// has crossed a response with records.
     is_polling: bool,
-    /// The next request waits until this time, or until only so many replicas flush.
+    /// The next request waits until this time, or until at most this many replicas are flushing.
     pause: Option<(Instant, usize)>,
 }
 
@@ -77,7 +83,7 @@ impl Pacing {
         }
     }
 
-    /// A request is sent.
+    /// Notes that a request is sent.
     pub const fn sent(&mut self) {
         assert!(
             (self.in_flight as usize) < FETCHES_IN_FLIGHT_MAX,
@@ -88,7 +94,8 @@ impl Pacing {
         self.pause = None;
     }
 
-    /// The replicas have got a response. `before` is from its arrival.
+    /// Notes that the replicas have got a response. `before` has the counts from when the response
+    /// arrived.
     pub fn answered(
         &mut self,
         leader: Option<Pipelining>,

@@ -40,12 +40,12 @@ const LEADER_WAIT_MS: i32 = 500;
 /// The versions of ListOffsets that have `EARLIEST_LOCAL`.
 const VERSIONS: RangeInclusive<i16> = 8..=11;
 
-/// A replica that asks, and the leader epoch in which it does.
+/// A replica that asks, and its leader epoch.
 type Asking = (Rc<Partition>, LeaderEpoch);
-/// The offsets that a leader has told, by topic and partition.
+/// The offsets that a leader has reported, by topic and partition.
 type Found = BTreeMap<String, BTreeMap<i32, Offset>>;
 
-/// Asks for all replicas that need it, in a few requests to each leader.
+/// Asks for the ranges of all replicas that need them, in a few requests to each leader.
 pub fn ask(context: &Rc<Context>, links: &Rc<Links>) {
     // A request must not name a partition twice. The latest question counts.
     let latest: BTreeMap<PartitionId, _> =
@@ -69,7 +69,8 @@ pub fn ask(context: &Rc<Context>, links: &Rc<Links>) {
             let ask_if = async |is_needed: bool, timestamp| {
                 if is_needed { ask(timestamp).await } else { Ok(Found::new()) }
             };
-            // The log start comes after the local start. Otherwise records that expire between the two would seem tiered.
+            // Ask for the log start after the local start. Otherwise records that expire between
+            // the two requests would seem tiered.
             let found = async {
                 let pending = ask_if(skips_all, EARLIEST_PENDING_UPLOAD).await?;
                 let local = ask_if(is_tiered, EARLIEST_LOCAL).await?;
@@ -100,7 +101,7 @@ pub fn ask(context: &Rc<Context>, links: &Rc<Links>) {
     }
 }
 
-/// Asks the questions of tiered storage.
+/// Sends the questions of tiered storage to the other replicas.
 pub fn ask_peers(context: &Rc<Context>, links: &Rc<Links>) {
     for ((id, peers, question), answer) in context.replicas.work.take_questions() {
         let Some(partition) = context.replicas.find(id) else { continue };
@@ -140,7 +141,7 @@ async fn of_peers(
     Ok(answers)
 }
 
-/// Gives a replica what its leader has told.
+/// Gives a replica the offsets that its leader has reported.
 fn answer(
     context: &Rc<Context>,
     links: &Rc<Links>,
@@ -179,7 +180,8 @@ fn answer(
     });
 }
 
-/// Has a follower continue behind the offsets `skipped`, with the leader epochs and producers from tiered storage.
+/// Makes a follower continue after the offsets `skipped`, with the leader epochs and producers from
+/// tiered storage.
 async fn skip(
     context: &Context,
     links: &Links,
@@ -232,7 +234,7 @@ fn of(partition: &Partition, found: &Found) -> Option<Offset> {
     told(partition, found).filter(|offset| *offset >= Offset::ZERO)
 }
 
-/// The same with -1, which means that there is no such offset.
+/// As `of`, but also returns -1, which means that there is no such offset.
 fn told(partition: &Partition, found: &Found) -> Option<Offset> {
     found.get(&*partition.topic)?.get(&partition.id.index).copied()
 }

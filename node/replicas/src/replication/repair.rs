@@ -73,7 +73,8 @@ async fn repair(context: &Context, id: PartitionId, links: &Links) {
     log.repair(&OtherReplicas { context, id, links }, bytes_max).await;
 }
 
-/// The other in-sync replicas of a partition, and then those that have left the ISR for their disk. These may be damaged elsewhere.
+/// The other in-sync replicas of a partition, followed by the replicas that have left the ISR
+/// because of their disk. The damage of those replicas may be at other offsets.
 struct OtherReplicas<'a> {
     context: &'a Context,
     id: PartitionId,
@@ -117,7 +118,7 @@ impl Sources for OtherReplicas<'_> {
             let answer = self.ask(*broker, offset).await.ok()?;
             match ErrorCode::from_number(answer.error_code)? {
                 ErrorCode::None => return Some(false),
-                // It has deleted these records, or has lost them too.
+                // The replica has deleted these records, or has lost them too.
                 ErrorCode::OffsetOutOfRange | ErrorCode::CorruptMessage
                     if told.isr.contains(broker) => {}
                 _ => return None,

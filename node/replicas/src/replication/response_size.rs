@@ -1,7 +1,8 @@
 //! How many bytes a follower asks one leader for. The bytes are reserved before the request is sent, so a response never waits
 //! for memory. A connection has at most one response with records under way.
 //!
-//! Each connection takes a part of what is free, so that some memory remains for the next, however many there are.
+//! Each connection takes only a part of the free memory, so that some remains for the next
+//! connection, however many there are.
 
 use flowstone_base::budget::{Budget, Held};
 use std::rc::Rc;
@@ -36,7 +37,8 @@ impl ResponseSize {
         configured.min(self.held.bytes() as i32)
     }
 
-    /// The leader has sent all that it had, or all that it could: `bytes` of records.
+    /// Adapts the size after a response with `bytes` of records. The leader has sent all that it
+    /// had, or all that fit.
     pub fn answered(&mut self, bytes: usize, configured: i32) {
         let own = self.held.bytes();
         let is_behind = bytes as u64 > own / 2;
@@ -48,13 +50,14 @@ impl ResponseSize {
         self.held.set(part.max(BYTES_MIN).min(configured.unsigned_abs().into()));
     }
 
-    /// The response to a request with this `max_bytes` has not arrived in time. On a slow link, a smaller one may.
+    /// The response to a request with this `max_bytes` has not arrived in time. On a slow link, a
+    /// smaller response may arrive in time.
     pub fn timed_out(&mut self, max_bytes: i32) {
         self.link_bytes = (u64::from(max_bytes.unsigned_abs()) / 2).max(BYTES_MIN);
         self.release();
     }
 
-    /// The connection has no replicas any more.
+    /// Frees the memory of a connection that has no replicas any more.
     pub fn release(&mut self) {
         self.held.set(0);
     }

@@ -1,7 +1,7 @@
-//! What the partitions of a shard need of other nodes, and when they have to be looked at again.
+//! The work that a shard's partitions need from other nodes, and the partitions' deadlines.
 //!
-//! Separate because a partition knows neither its shard nor the network. It notes here what its replica decided. The
-//! tasks of this folder do it.
+//! This module is separate because a partition knows neither its shard nor the network. The
+//! partition notes here what its replica has decided, and the tasks of this folder do that work.
 
 use crate::stalls::Stalls;
 use crate::wakes::WaitingFetches;
@@ -17,19 +17,19 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// What is fetched in the same requests.
+/// The replicas that are fetched in the same requests: one class of one leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Source {
     /// The leader.
     pub leader: NodeId,
-    /// Which of its partitions.
+    /// The class of the replicas.
     pub class: Class,
 }
 
 /// Replicas of different classes do not wait for each other.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Class {
-    /// Replicas of neither of the other classes.
+    /// Replicas that are in neither of the other classes.
     Current,
     /// Replicas of committed offsets. Commits do not wait behind the records of other topics.
     Offsets,
@@ -47,20 +47,21 @@ pub struct Work {
     ranges: RefCell<Vec<(PartitionId, LeaderEpoch)>>,
     /// The questions of tiered storage to other replicas.
     questions: RefCell<BTreeMap<(PartitionId, Peers, Question), Sender<Answers>>>,
-    /// There is a new source, or something to ask.
+    /// Notified when there is a new source, or something to ask.
     pub fetches_wait: Notify,
     isr_changes: RefCell<BTreeMap<PartitionId, AlterPartition>>,
-    /// There is an ISR to change.
+    /// Notified when there is an ISR to change.
     pub isr_changes_wait: Notify,
     deadlines: RefCell<BTreeSet<(Instant, PartitionId)>>,
-    /// There is an earlier deadline than before, or a leadership has changed.
+    /// Notified when there is an earlier deadline than before, or a leadership has changed.
     pub earlier: Notify,
     leaderships: RefCell<Vec<PartitionId>>,
-    /// Replicas whose log directory the controller may not know, or whose logs take no records; and since when.
+    /// Replicas whose log directory the controller may not know, or whose logs take no records.
+    /// Each has the time since which that is so.
     pub to_place: RefCell<BTreeMap<PartitionId, Instant>>,
-    /// How many of them the controller was asked to count as lost, the last time.
+    /// How many of those replicas the last request has asked the controller to count as lost.
     pub lost: Cell<usize>,
-    /// The controller is being told of them.
+    /// Whether the controller is being told of those replicas now.
     pub is_telling: Cell<bool>,
     /// The state for silent followers, slow disks, and a broker that is cut off.
     pub stalls: Stalls,
@@ -70,11 +71,11 @@ pub struct Work {
     pub waiting: WaitingFetches,
     /// Partitions that have got their first batch before a follower has fetched.
     first_writes: RefCell<Vec<PartitionId>>,
-    /// There is such a partition.
+    /// Notified when a partition is added to `first_writes`.
     pub first_writes_wait: Notify,
     /// Replicas with a damaged segment whose repair is due, in the order in which they have asked.
     repairs: RefCell<VecDeque<PartitionId>>,
-    /// There is such a replica.
+    /// Notified when a replica is added to `repairs`.
     pub repairs_wait: Notify,
     /// Changes of ISRs, for metrics.
     pub isrs: IsrCounts,
@@ -127,7 +128,7 @@ impl Work {
         self.first_writes_wait.notify_all();
     }
 
-    /// Takes those partitions.
+    /// Takes the partitions of [`Work::first_write`].
     pub fn take_first_writes(&self) -> Vec<PartitionId> {
         self.first_writes.take()
     }
@@ -146,12 +147,13 @@ impl Work {
         self.repairs.borrow_mut().pop_front()
     }
 
-    /// All sources. Each has what [`Work::fetch`] notifies.
+    /// All sources, each with the `Notify` that [`Work::fetch`] uses to wake its fetcher.
     pub fn sources(&self) -> Vec<(Source, Rc<Notify>)> {
         self.fetches.borrow().iter().map(|(source, it)| (*source, Rc::clone(&it.changed))).collect()
     }
 
-    /// Takes all replicas that can fetch from `source`. The next ones are noted in the memory of `spare`.
+    /// Takes all replicas that can fetch from `source`. `spare` becomes the new list, so that its
+    /// memory is reused.
     pub fn take_fetches(&self, source: Source, mut spare: Vec<PartitionId>) -> Vec<PartitionId> {
         spare.clear();
         match self.fetches.borrow_mut().get_mut(&source) {
@@ -184,7 +186,7 @@ impl Work {
         answered
     }
 
-    /// Takes those questions.
+    /// Takes the questions of [`Work::ask_peers`].
     pub fn take_questions(&self) -> BTreeMap<(PartitionId, Peers, Question), Sender<Answers>> {
         self.questions.take()
     }
