@@ -279,6 +279,9 @@ class TestASecuredCluster:
             fleet.each("systemctl kill --signal=KILL flowstone; systemctl stop flowstone", [1])
         del fleet.gaps["a kill"]
         fleet.each("rm -r /etc/systemd/system/kafka.service.d; systemctl daemon-reload; systemctl start kafka", [1])
+        # Kafka refuses the journal's marker, until somebody removes it.
+        fleet.each("until journalctl -u kafka | grep -q flowstone-has-a-journal; do sleep 1; done; systemctl stop kafka", [1])
+        fleet.each("rmdir /data/kafka/flowstone-has-a-journal-*; systemctl reset-failed kafka; systemctl start kafka", [1])
         fleet.run(f"until {ADMIN} -b {name(1)}:9092 cluster health --wait 10m; do sleep 1; done")
         said = fleet.each("systemctl stop kafka; systemctl start flowstone || journalctl -u flowstone --lines 10", [1])[0]
         assert "Apache Kafka has run in /data/kafka since Flowstone was killed" in said
