@@ -2,8 +2,8 @@
 
 use flowstone_formats::avro::{DECIMAL_BYTES_MAX, Logical};
 use flowstone_formats::framing::uuid;
+use flowstone_formats::varint::signed;
 
-use super::input::Input;
 use crate::json_text::date_time;
 
 /// A decimal with a larger scale is written with an exponent.
@@ -25,8 +25,10 @@ pub(super) fn text_of_bytes(logical: Logical, bytes: &[u8]) -> Option<String> {
     match logical {
         Logical::Decimal { scale, .. } => decimal(bytes, scale?),
         Logical::BigDecimal => {
-            let mut input = Input { rest: bytes };
-            decimal(input.bytes().ok()?, input.long().ok()?)
+            let mut rest = bytes;
+            let length = usize::try_from(signed(&mut rest)?).ok()?;
+            let unscaled = rest.split_off(..length)?;
+            decimal(unscaled, signed(&mut rest)?)
         }
         Logical::Uuid => Some(uuid(u128::from_be_bytes(bytes.try_into().ok()?))),
         Logical::Date | Logical::Time(_) | Logical::Timestamp(_) | Logical::LocalTimestamp(_) => {
