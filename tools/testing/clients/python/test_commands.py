@@ -289,7 +289,7 @@ def test_the_console_shows_no_topic_group_or_client_of_another_team(node, admin,
         def lags():
             return {row["Group"].removeprefix(own): row["Lag in records"] for row in rows(page("groups", "Lag in records"), "groups")}
 
-        until(lambda: lags() == {"-classic": "2", "-modern": "2", "-stopped": "0"})
+        until(lambda: lags() == {"-classic": "\u2265 2", "-modern": "2", "-stopped": "0"})
         pages = {"?checks=1": "Brokers that serve", "topics": own, "groups": own, f"clients?name={own}": f"{own}-classic", "broker?id=1": "Broker 1"}
         pages |= {f"group?name={own}-{group}": "Lag in records" for group in ("classic", "modern", "stopped")}
         for path, text in pages.items():
