@@ -186,6 +186,11 @@ impl ProbedReplica<'_> {
         &self.0.log
     }
 
+    /// How often a fetch has read it, with or without records.
+    pub fn reads(&self) -> u64 {
+        self.0.traffic.fetch_requests.get()
+    }
+
     /// The ISR, if it leads.
     pub fn isr(&self) -> Vec<NodeId> {
         match self.0.replica().role() {

@@ -29,6 +29,15 @@ fn committed(cluster: &Probed) -> i64 {
     sum
 }
 
+/// How often fetches have read a partition.
+fn reads(cluster: &Probed) -> u64 {
+    cluster.sum(|probe| {
+        let mut sum = 0;
+        probe.replicas(|replica| sum += replica.reads());
+        sum
+    })
+}
+
 #[test]
 fn a_follower_learns_the_high_watermark_of_the_last_records_within_100_ms() {
     play(6, async |cluster| {
@@ -49,10 +58,9 @@ fn a_high_watermark_that_cannot_move_is_not_read_until_it_moves() {
         let request = produce_request(TOPIC, 0, one_record(b"value")).with_acks(1);
         cluster.connect().await.ask(PRODUCE_VERSION, &request).await.unwrap();
         sleep(Duration::from_millis(300)).await;
-        let before = cluster.sum(|probe| probe.work().visits);
+        let before = reads(&cluster);
         sleep(Duration::from_secs(1)).await;
-        let visits = cluster.sum(|probe| probe.work().visits) - before;
-        assert!(visits < 10, "{visits} visits: each follower would cause ten by polling");
+        assert_eq!(reads(&cluster), before);
         while committed(&cluster) == 3 {
             sleep(Duration::from_millis(5)).await;
         }
