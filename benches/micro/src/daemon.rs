@@ -102,7 +102,6 @@ impl Daemon {
         let mut keys = vec![
             "--nodes=3",
             &shards,
-            "--set=flowstone.shard.placement=fixed", // Otherwise a light load gathers on one shard.
             "--set=flowstone.silence.ms=0",
             "--set=broker.session.timeout.ms=120000",
             "--set=controller.quorum.fetch.timeout.ms=20000",
