@@ -135,6 +135,7 @@ mod tests {
     #[test]
     fn keys_that_would_admit_everybody_are_wrong() {
         let oauth = "listeners=SASL_PLAINTEXT://localhost:9092,PLAINTEXT://localhost:9094\nsasl.enabled.mechanisms=OAUTHBEARER\n\
+            listener.security.protocol.map=SASL_PLAINTEXT:SASL_PLAINTEXT,PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT\n\
             listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config=\
             org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;\n\
             sasl.oauthbearer.jwks.endpoint.url=https://localhost/keys";
