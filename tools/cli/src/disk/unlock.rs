@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(
             reenrollment(&disks[0]).map(|(_, program)| program.to_string())[1..3],
             [
-                "systemd-cryptenroll --wipe-slot=tpm2 /dev/disk/by-uuid/2",
+                "systemd-cryptenroll '--wipe-slot=tpm2' /dev/disk/by-uuid/2",
                 "PASSWORD=\"$KEY\" systemd-cryptenroll '--tpm2-device=auto' '--tpm2-pcrs=7' /dev/disk/by-uuid/2"
             ]
         );
