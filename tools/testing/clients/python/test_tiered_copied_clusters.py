@@ -359,25 +359,32 @@ def test_a_restore_keeps_a_retention_that_the_store_confirms(new_broker, store, 
     assert topic.flowstone("topics describe t")[0]["configs"]["retention.ms"] == "86400000"
 
 
-@pytest.mark.parametrize("is_rolled_back", [pytest.param(False, marks=pytest.mark.whole), True])
 @pytest.mark.parametrize("is_outdated", [False, True])
-def test_the_object_of_0_3_0_counts_until_the_fence_replaces_it(new_broker, store, is_outdated, is_rolled_back):
+def test_the_object_of_0_3_0_counts_until_the_fence_replaces_it(new_broker, store, is_outdated):
     broker = new_broker(settings=store.settings).start()
     topic, fence = offloaded(broker, store, 2), store.root / "flowstone-brokers/fence"
     broker.stop()
     token, rest = fence.read_text().splitlines()[0].split(" ", 1)
     unknown = f"{'B' * 21}Q"
     fence.with_name("1").write_text(f"{unknown if is_outdated else token} {rest}\n")
-    if not is_rolled_back:
-        fence.unlink()
-    elif not is_outdated:
-        # The disk that has written the fence was replaced during the rollback.
-        fence.write_text(fence.read_text().replace(token, unknown))
+    fence.unlink()
     broker.start()
     if is_outdated:
         topic.until_problem("give it a copy of the store")
     else:
         until(lambda: list(fence.parent.iterdir()) == [fence], what="the fence")
+
+
+def test_an_object_of_0_3_0_no_longer_counts_beside_a_fence(new_broker, store):
+    """A broker may end after it has written the fence, and before it has deleted the objects."""
+    broker = new_broker(settings=store.settings).start()
+    offloaded(broker, store, 2)
+    broker.stop()
+    fence = store.root / "flowstone-brokers/fence"
+    token, rest = fence.read_text().splitlines()[0].split(" ", 1)
+    fence.with_name("1").write_text(f"{'B' * 21}Q {rest}\n")
+    broker.start()
+    until(lambda: not fence.read_text().startswith(token), what="a new token in the fence")
 
 
 @pytest.mark.whole
