@@ -66,7 +66,7 @@ def test_consumers_that_start_before_the_election_get_exactly_the_new_records(ru
         return all_tools.start("kafka-console-consumer", *words, bootstrap=bootstrap).wait(HANG_SECONDS).lines
 
     readers = {"librdkafka": read_with_librdkafka, "kcat": read_with_kcat, "java": read_with_java}
-    cluster = Cluster(run_folder / "lost-end")
+    cluster = Cluster(run_folder / "lost-end", settings={"offsets.topic.replication.factor": "3"})
     try:
         cluster.start()
         command = Command(cluster.bootstrap)
@@ -138,7 +138,10 @@ def test_kafka_does_not_start_beside_a_journal(new_broker):
     command(f"topics create {TOPIC} -p 1")
     for value in NEW:
         produce(command, [value])
-    eventually(lambda: command.run("produce filler", "value\n") and any(node.data.glob("flowstone-journal-*")))
+    # Small writes to many partitions take the journal.
+    command("topics create filler -p 16")
+    keyed = "".join(f'{{"key": "{key}", "value": "filler"}}\n' for key in range(100))
+    eventually(lambda: command.run("produce filler -f json", keyed).returncode == 0 and any(node.data.glob("flowstone-journal-*")))
     node.kill()
     with pytest.raises(BrokerDied):
         kafka.start()
