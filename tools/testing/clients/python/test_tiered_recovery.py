@@ -453,3 +453,16 @@ def test_a_second_directory_is_not_adopted_and_its_follower_uploads_the_missing_
     assert "All brokers need the same store" in second.log.read_text()
     topic.move_to(second)
     topic.check(0)
+
+
+def test_a_group_keeps_its_offset_in_a_written_partition_that_has_lost_its_directory(new_broker, store):
+    broker = new_broker(settings=store.settings).start()
+    topic = Topic(broker, store, "-p 1 -c flowstone.durability=written")
+    topic.write(broker, 4)
+    topic.until_offloaded(broker)
+    topic.flowstone("groups reset-offsets reader --topic t --to-offset 2 --execute")
+    broker.stop()
+    (broker.data / ".kafka_cleanshutdown").unlink()
+    shutil.rmtree(broker.data / "t-0")
+    assert topic.send(broker.start(), batch([b"new"])) == 3
+    assert topic.flowstone.run("consume t --group reader --exit").stdout.split() == [topic.values[2], "new"]

@@ -6,10 +6,8 @@ use std::time::Duration;
 use super::cluster::Cluster;
 use super::requests::ONE_COORDINATOR;
 use super::share_consumer::{Session, ShareConsumer, start_offset};
-use flowstone_runtime::{File, OpenOptions, fs, sleep};
-use flowstone_simulator::client::{
-    Client, commit_request, list_offsets_request, offset_fetch_request,
-};
+use flowstone_runtime::{File, OpenOptions, sleep};
+use flowstone_simulator::client::{Client, commit_request, offset_fetch_request};
 use flowstone_simulator::scenarios::cluster::{Member, ONE_REPLICA, SHORT_SESSIONS};
 use flowstone_simulator::share_requests::ACCEPT;
 use flowstone_wire::messages::ApiVersionsRequest;
@@ -222,36 +220,4 @@ fn a_share_group_gets_all_records_that_arrive_after_a_loss() {
             assert_eq!(session.fetch_through(first_new + 4).await, expected, "{failure:?}");
         });
     }
-}
-
-#[test]
-fn a_group_keeps_its_offset_in_a_tiered_partition_that_has_lost_its_directory() {
-    let store = "remote.log.storage.system.enable=true\nrsm.config.storage.root=/store\n";
-    Cluster::alone(&[SHORT_SESSIONS, ONE_COORDINATOR, ONE_REPLICA, store], async |cluster| {
-        let control = &cluster.control;
-        let node = cluster.node(1);
-        node.on_disk(control, fs::create_dir_all(Path::new("/store"))).await;
-        for (key, value) in [
-            ("flowstone.durability", "written"),
-            ("remote.storage.enable", "true"),
-            ("segment.ms", "1000"),
-        ] {
-            assert!(cluster.configure(2, key, value).await, "{key}");
-        }
-        cluster.produce_records(3).await;
-        sleep(Duration::from_secs(2)).await;
-        cluster.produce_records(1).await;
-        cluster.store_offset(4).await;
-        sleep(Duration::from_mins(2)).await;
-        node.dismiss_witness();
-        node.stop(control).await;
-        node.on_disk(control, fs::remove_dir_all(Path::new("/data/t-0"))).await;
-        node.on_disk(control, fs::remove_file(Path::new("/data/.kafka_cleanshutdown"))).await;
-        node.boot(control);
-        sleep(Duration::from_mins(2)).await;
-        assert_eq!(cluster.group_offset().await, 4);
-        cluster.produce_records(1).await;
-        let end = cluster.ask(1, 1, &list_offsets_request("t", 0, -1)).await;
-        assert_eq!(end.topics[0].partitions[0].offset, 5);
-    });
 }
