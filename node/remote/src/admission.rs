@@ -3,10 +3,11 @@
 use crate::error::RemoteError;
 use crate::log::RemoteLog;
 use flowstone_base::refusal::Refusal;
-use flowstone_runtime::now;
+use flowstone_runtime::{deadline, now};
 use flowstone_tiering::{Access, Admission, Conflict, Stage};
-use flowstone_types::Offset;
+use flowstone_types::{Instant, Offset};
 use flowstone_wire::ErrorCode;
+use futures_lite::future::or;
 use tracing::{error, info, warn};
 
 /// In the partition's directory: [`Admission::unconfirmed_from`]. The file is missing or empty if no record is in doubt.
@@ -44,6 +45,20 @@ impl RemoteLog {
     /// Whether a request must wait for the comparison. It waits no longer than producers do.
     pub fn is_comparing(&self) -> bool {
         self.admit(true).is_err() && self.term().is_ok() && self.conflict().is_none()
+    }
+
+    /// Returns once [`Self::is_comparing`] is false.
+    pub async fn compared(&self) {
+        loop {
+            let checked_at = now();
+            if !self.is_comparing() {
+                return;
+            }
+            // A cluster that the fence has shut out also waits after the deadline.
+            let until = self.admission.borrow().deadline().filter(|until| checked_at < *until);
+            let changed = or(self.changed.notified(), self.tier.probed.notified());
+            deadline(until.unwrap_or(Instant::NEVER), changed).await;
+        }
     }
 
     /// Why the leader refuses records.

@@ -69,7 +69,7 @@ pub struct Tier {
     problem: RefCell<Option<RemoteError>>,
     /// Until then, the problem counts although the store is up.
     shown_until: Cell<Instant>,
-    probed: Notify,
+    pub(crate) probed: Notify,
     /// When the read of the fence began, while it waits for the store.
     checking_since: Cell<Option<Instant>>,
     /// What keeps failing in the work for the whole broker, by its job.

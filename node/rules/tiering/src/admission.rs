@@ -219,6 +219,14 @@ impl Admission {
         admits
     }
 
+    /// When producers stop waiting for the store. `None` if no producer waits for it.
+    pub const fn deadline(&self) -> Option<Instant> {
+        match self.stage {
+            Stage::Unchecked { until, .. } => until,
+            _ => None,
+        }
+    }
+
     /// The store has answered, and the comparison needs further calls.
     pub fn store_answered(&mut self, now: Instant) {
         if let Stage::Unchecked { until: Some(until), .. } = &mut self.stage {

@@ -2,13 +2,12 @@
 //! are refused meanwhile, and retry.
 
 use crate::shard::Shard;
-use flowstone_runtime::{now, sleep};
+use flowstone_runtime::{deadline, now};
 use flowstone_types::PartitionId;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest wait. A comparison takes longer only if the object store is responding, and has very
 /// many segments to compare.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -27,14 +26,11 @@ pub async fn wait(shard: &Rc<Shard>, owner: usize, ids: Vec<PartitionId>) {
             ids.into_iter().filter_map(|id| owner.replicas.find(id)?.remote()).collect();
         async move {
             let until = now().after(WAIT_MAX);
-            loop {
-                // All partitions are checked each time, so that their timeouts for a hanging store
-                // run at the same time.
-                remotes.retain(|remote| remote.is_comparing());
-                if remotes.is_empty() || now() >= until {
-                    return;
-                }
-                sleep(POLL_INTERVAL).await;
+            // The first check starts a partition's timeout for a hanging store. So they all run at
+            // the same time.
+            remotes.retain(|remote| remote.is_comparing());
+            for remote in remotes {
+                deadline(until, remote.compared()).await;
             }
         }
     };
