@@ -318,8 +318,10 @@ impl Fetcher {
                 copied = answer.records.len();
                 let end = take(&partition, &asked, answer);
                 let position = partition.replica().fetch_position().filter(|_| code == 0);
-                if let Some(position) = position.as_ref().filter(|_| copied > 0) {
-                    self.session.borrow_mut().appended(id, asking, end, position);
+                if let Some(position) = position.as_ref().filter(|_| copied > 0)
+                    && !self.session.borrow_mut().appended(id, asking, end, position)
+                {
+                    self.context.replicas.work.fetch(self.source, id);
                 }
                 stays = position.is_some();
             }

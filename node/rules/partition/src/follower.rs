@@ -328,6 +328,9 @@ impl<A, W> Replica<A, W> {
     }
 
     /// [`Effect::Append`] is done. The log ends at `end`, and its last batch has this epoch.
+    ///
+    /// The fetcher knows the new end from its response. So [`Effect::Fetch`] follows only with the
+    /// flush, unless this replica is behind: then a throttle or another fetcher may apply to it.
     pub fn batches_appended(
         &mut self,
         end: Offset,
@@ -340,9 +343,12 @@ impl<A, W> Replica<A, W> {
             Ordering::Greater => {
                 follower.last_epoch = Some(last_epoch);
                 follower.fetching = Fetching::Ready;
+                let is_behind = follower.lag != Some(0);
                 self.log.end = end;
                 self.follow_watermarks(effects);
-                effects.push(Effect::Fetch);
+                if is_behind {
+                    effects.push(Effect::Fetch);
+                }
             }
             Ordering::Equal => self.back_off(), // All batches had a later epoch.
             // The same, after the log was started anew for the first of them.

@@ -23,17 +23,17 @@ const APPENDS_MAX: usize = UNACKNOWLEDGED_MAX / 2;
 
 impl Session {
     /// A replica was given the records of the response to `asking`, and stays. `end` is the offset
-    /// after the whole batches among them, and `now` the replica's position. [`Self::set`] follows,
-    /// if that position has changed.
+    /// after the whole batches among them, and `now` the replica's position. Returns whether the
+    /// replica is in step. Otherwise [`Self::set`] must follow before the next request.
     pub fn appended(
         &mut self,
         id: PartitionId,
         asking: &Asking,
         end: Option<Offset>,
         now: &FetchPosition,
-    ) {
-        let Some(member) = self.replicas.get_mut(&id) else { return };
-        let Some(before) = member.position else { return };
+    ) -> bool {
+        let Some(member) = self.replicas.get_mut(&id) else { return false };
+        let Some(before) = member.position else { return false };
         // The leader must compare the logs at each earlier epoch that arrives here.
         let has_known_epoch = [before.last_fetched_epoch, Some(before.leader_epoch)]
             .contains(&now.last_fetched_epoch);
@@ -54,6 +54,7 @@ impl Session {
             member.is_awaited = true;
             member.list(id, &mut self.changed);
         }
+        member.is_in_step
     }
 
     /// One slow flush keeps all later responses unacknowledged. If they have too many appends, the
@@ -218,7 +219,7 @@ mod tests {
             let mut session = opened();
             let asking = session.ask();
             session.answered(&asking, 77, PIPELINES, Vec::new());
-            session.appended(id(0), &asking, end.map(Offset), &now);
+            assert!(!session.appended(id(0), &asking, end.map(Offset), &now));
             session.set(id(0), Some(now));
             assert_eq!(session.ask().named, [(id(0), now)]);
         }

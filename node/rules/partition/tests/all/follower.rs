@@ -54,16 +54,21 @@ fn a_follower_fetches_while_it_flushes_and_tells_what_is_durable() {
     let mut effects = Vec::new();
     sut.replica.batches_appended(Offset(15), LeaderEpoch(5), &mut effects);
     assert_eq!((sut.position().offset, sut.position().durable), (Offset(15), Offset(10)));
-    assert_eq!(
-        effects,
-        [Effect::HighWatermark(Offset(10)), Effect::Fetch],
-        "what is not flushed is not ours"
-    );
+    assert_eq!(effects, [Effect::HighWatermark(Offset(10))], "what is not flushed is not ours");
     assert_eq!(sut.durable(14), [Effect::HighWatermark(Offset(12)), Effect::Fetch]);
     assert_eq!(sut.position().durable, Offset(14));
     assert_eq!(sut.durable(15), [Effect::Fetch]);
     let asks = sut.position();
     assert_eq!((asks.offset, asks.last_fetched_epoch), (Offset(15), Some(LeaderEpoch(5))));
+}
+
+#[test]
+fn a_follower_that_is_behind_tells_its_fetcher_before_the_flush() {
+    let mut sut = Sut::following();
+    sut.fetched(&sut.position(), &batches(10, 15, 20));
+    let mut effects = Vec::new();
+    sut.replica.batches_appended(Offset(15), LeaderEpoch(5), &mut effects);
+    assert_eq!(effects, [Effect::HighWatermark(Offset(10)), Effect::Fetch]);
 }
 
 #[test]
