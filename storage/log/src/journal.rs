@@ -75,15 +75,18 @@ impl Place<'_> {
     /// Writes the head of an entry with this content.
     pub fn write_head(&self, content: &Content, mut put: impl FnMut(&[u8])) {
         let number = |number: usize| u32::try_from(number).expect("below FRAME_BYTES_MAX");
-        put(&self.topic_id.to_bytes());
-        put(&self.index.to_be_bytes());
-        put(&self.segment.0.to_be_bytes());
-        put(&self.position.to_be_bytes());
-        put(&number(content.bytes.start).to_be_bytes());
-        put(&number(content.bytes.len()).to_be_bytes());
-        put(&content.checksum.to_be_bytes());
-        put(&content.end.0.to_be_bytes());
-        put(&u16::try_from(self.topic.len()).expect("a topic's name is short").to_be_bytes());
+        let name_bytes = u16::try_from(self.topic.len()).expect("a topic's name is short");
+        let mut head = [0; ENTRY_HEAD_BYTES];
+        head[..16].copy_from_slice(&self.topic_id.to_bytes());
+        head[16..20].copy_from_slice(&self.index.to_be_bytes());
+        head[20..28].copy_from_slice(&self.segment.0.to_be_bytes());
+        head[28..36].copy_from_slice(&self.position.to_be_bytes());
+        head[36..40].copy_from_slice(&number(content.bytes.start).to_be_bytes());
+        head[40..44].copy_from_slice(&number(content.bytes.len()).to_be_bytes());
+        head[44..48].copy_from_slice(&content.checksum.to_be_bytes());
+        head[48..56].copy_from_slice(&content.end.0.to_be_bytes());
+        head[56..].copy_from_slice(&name_bytes.to_be_bytes());
+        put(&head);
         put(self.topic.as_bytes());
     }
 }
