@@ -91,6 +91,9 @@ impl OpenLogState {
         leader_epoch: LeaderEpoch,
         now: Timestamp,
     ) -> Result<Option<QueuedBatch>, CopyError> {
+        if batches.is_empty() {
+            return Ok(None);
+        }
         let header = match BatchHeader::parse(batches) {
             Err(BatchError::Truncated { .. }) => return Ok(None),
             parsed => parsed?,

@@ -448,7 +448,7 @@ impl Tail {
     pub fn read(&self, wanted: Wanted, active: Offset, index: &OffsetIndex) -> Option<ReadOut> {
         self.read_until.set(turn_began().after(READ_LASTS));
         let at = self.run_with(wanted.from)?;
-        let mut out = ReadOut::nothing(wanted.from);
+        let mut out = ReadOut::of(Vec::with_capacity(1), wanted.from, 0);
         for run in self.runs.range(at..) {
             let mut range = run.range();
             if let (first, start) = run.newest
