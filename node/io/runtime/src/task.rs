@@ -29,7 +29,7 @@ pub async fn sleep(delay: Duration) {
     sleep_until(now().after(delay)).await;
 }
 
-/// Returns at time `at`, or at once if that has passed. Cancel-safe.
+/// Returns once [`turn_began`] has reached `at`, and at once if it has already. Cancel-safe.
 pub async fn sleep_until(at: Instant) {
     world!(ring::sleep_until(at).await, crate::sim::sleep_until(at).await);
 }

@@ -7,15 +7,11 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use flowstone_types::Instant;
 use slab::Slab;
 
-use super::shard::{Shard, now, shard, turn_began};
-
-/// Only a timer that is due within this time can have expired in the current turn. Others need no read of the clock.
-const NEAR: Duration = Duration::from_millis(100);
+use super::shard::{Shard, shard, turn_began};
 
 /// The timers of a shard.
 #[derive(Default)]
@@ -139,7 +135,9 @@ impl Future for Sleep {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let Some((shard, key)) = self.armed else {
-            if self.at <= turn_began().after(NEAR) && self.at <= now() {
+            // A time within this turn waits for the next one. Otherwise a loop that sleeps until
+            // `turn_began` has reached that time would never let the turn end.
+            if self.at <= turn_began() {
                 return Poll::Ready(());
             }
             let key = shard().timers.0.borrow_mut().add(self.at, context.waker().clone());

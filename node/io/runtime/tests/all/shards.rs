@@ -14,7 +14,7 @@ use crate::common::{on_one_shard, on_shards, poll_once};
 use flowstone_runtime::{
     Buffer, Mailbox, Plan, buffers_grown, deadline, fit_buffers, fs, give_way, launch, loop_delays,
     mailbox, now, offload, random_bytes, random_u64, shard_count, shard_index, sleep, sleep_until,
-    spawn, stalled_since, wall_clock, yield_now,
+    spawn, stalled_since, turn_began, wall_clock, yield_now,
 };
 use flowstone_types::Instant;
 
@@ -56,6 +56,16 @@ fn sleeps_end_in_the_order_of_their_deadlines() {
         assert!(now().since(start) >= Duration::from_millis(15));
         assert_eq!(*order.borrow(), [3, 6, 9]);
         sleep_until(start).await; // Long past: returns at once.
+    });
+}
+
+#[test]
+fn a_sleep_until_a_time_within_this_turn_ends_the_turn() {
+    on_one_shard(|| async {
+        std::thread::sleep(Duration::from_millis(1));
+        let at = now();
+        sleep_until(at).await;
+        assert!(turn_began() >= at);
     });
 }
 
