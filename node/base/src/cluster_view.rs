@@ -20,6 +20,8 @@ pub struct ClusterView {
     image: RefCell<(Arc<Image>, Offset)>,
     /// The offset of the last image that created, deleted or enlarged a topic, or changed an ACL.
     pub topics_changed_at: Cell<Offset>,
+    /// The offset of the last image that changed a config of a topic or a broker.
+    pub configs_changed_at: Cell<Offset>,
     /// The node's configuration, overridden by the dynamic broker configs in the metadata log.
     config: RefCell<Rc<Config>>,
     settings: RefCell<HashMap<Uuid, Rc<TopicSettings>, FixedState>>,
@@ -34,6 +36,7 @@ impl ClusterView {
         Self {
             image: RefCell::default(),
             topics_changed_at: Cell::default(),
+            configs_changed_at: Cell::default(),
             config: RefCell::new(Rc::new(config.clone())),
             settings: RefCell::default(),
             unflushed_topics: RefCell::default(),

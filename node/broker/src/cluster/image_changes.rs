@@ -104,6 +104,9 @@ pub fn watch(broker: &Rc<Broker>, published: Published) {
     if topics_changed || delta.acls || has_new_partitions {
         broker.view.topics_changed_at.set(offset);
     }
+    if !delta.configs.is_empty() {
+        broker.view.configs_changed_at.set(offset);
+    }
     if delta.scram || delta.delegation_tokens {
         connected::end_for_deleted_credentials(broker, &before, &image);
     }

@@ -4,11 +4,10 @@
 
 use crate::broker::Broker;
 use crate::cluster::flushed_run::has_flushed_topics;
-use flowstone_metadata::Image;
 use flowstone_runtime::{release_free_memory, spawn};
+use flowstone_types::Offset;
 use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::{Arc, Weak};
 
 /// Without flushed topics, a shard keeps one in this many of its bytes free for reuse.
 const KEPT_FREE_SHARE: u64 = 16;
@@ -16,8 +15,8 @@ const KEPT_FREE_SHARE: u64 = 16;
 /// The resident memory of one shard's cache.
 #[derive(Default)]
 pub struct CacheMemory {
-    /// The image that `is_needed` is for.
-    image: Weak<Image>,
+    /// The last changes of topics and of configs that `is_needed` takes into account.
+    changes: Option<[Offset; 2]>,
     is_needed: bool,
     /// Whether the memory was touched since it was last released.
     is_touched: bool,
@@ -35,8 +34,8 @@ impl CacheMemory {
         if !has_partitions || self.is_touching.get() {
             return;
         }
-        if self.image.as_ptr() != Arc::as_ptr(&image) {
-            self.image = Arc::downgrade(&image);
+        let changes = [broker.view.topics_changed_at.get(), broker.view.configs_changed_at.get()];
+        if self.changes.replace(changes) != Some(changes) {
             self.is_needed = has_flushed_topics(broker, &image);
         }
         if !self.is_needed {
