@@ -437,6 +437,11 @@ impl Tail {
         if run.segment != active || offset < run.first {
             return None;
         }
+        // Readers at the log's end ask for these two.
+        let known = [run.newest, (run.next, run.end)];
+        if let Some((_, position)) = known.into_iter().find(|(at, _)| *at == offset) {
+            return Some(position);
+        }
         let start = indexed.clamp(run.start, run.end);
         let wanted = Wanted { from: offset, below: offset, bytes_max: 0, at_least_one: false };
         let before = cut(&run.batches()[(start - run.start) as usize..], wanted, None);

@@ -47,6 +47,7 @@ impl Waiters {
         }
     }
 
+    #[inline]
     fn wake_all(&self) {
         // One at a time, so that the list keeps its memory for the next wait.
         let count = self.waiting.borrow().len();
@@ -105,6 +106,7 @@ impl Notify {
     }
 
     /// Wakes all tasks that wait now.
+    #[inline]
     pub fn notify_all(&self) {
         self.round.set(self.round.get() + 1);
         self.waiters.wake_all();

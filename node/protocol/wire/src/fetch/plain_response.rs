@@ -133,12 +133,14 @@ impl PlainResponse<'_> {
 }
 
 impl PlainPartition<'_> {
+    #[inline]
     fn record_bytes(&self) -> usize {
         self.records.iter().map(Bytes::len).sum()
     }
 
     /// Whether both partitions belong to the same topic. If both names are empty, as from Fetch
     /// version 13 on, only the ids are compared, which is faster.
+    #[inline]
     fn is_beside(&self, other: &Self) -> bool {
         let have_no_names = self.topic.is_empty() && other.topic.is_empty();
         self.topic_id == other.topic_id && (have_no_names || self.topic == other.topic)
