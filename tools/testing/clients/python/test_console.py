@@ -265,8 +265,11 @@ def test_pages_of_10_000_partitions_take_under_two_seconds_in_a_browser(new_brok
     for number in range(10):
         flowstone(f"topics create wide-{number} -p 1000")
     until(lambda: sum(row["partitions"] for row in flowstone("cluster log-dirs")) == 10_000, 300)
+    flowstone("groups reset-offsets reader --topic wide-9 --to-offset 0 --execute")
+    with_offsets = sum(row["partitions"] for row in flowstone("cluster log-dirs"))
     with console(flowstone) as url:
-        for page, text in {"": "10,000", "topics": "wide-9", "topic?name=wide-9&page=10": "901 to 1,000", "groups": "Lag in time"}.items():
+        pages = {"": f"{with_offsets:,}", "topics": "wide-9", "topic?name=wide-9&page=10": "901 to 1,000", "groups": "Lag in time"}
+        for page, text in pages.items():
             document, took = load_seconds(url + page, tmp_path)
             assert text in document
             print(f"/{page}: {took:.2f} s")
