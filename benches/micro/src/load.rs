@@ -2,6 +2,8 @@
 //!
 //! Each record is a batch for another partition, as records with keys are under a light load.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use flowstone_batch::BatchBuilder;
 use flowstone_micro::{NOW, produce_request};
@@ -22,6 +24,8 @@ pub const COUNTED_REQUESTS: usize = 300;
 const WARM_UP_REQUESTS: usize = 100;
 /// The records of one measurement of time.
 const TIMED_RECORDS: usize = 30_000;
+/// A broker begins to touch its memory within a second of its registration. That must not be timed.
+const QUIET: Duration = Duration::from_secs(2);
 const FETCH_WAIT_MS: i32 = 500;
 
 /// The topic and the requests of a load.
@@ -79,6 +83,11 @@ impl Load {
     pub fn nanos(&mut self, daemon: &Daemon) -> Result<u64> {
         let requests = TIMED_RECORDS / self.records;
         self.repeat(requests / 4)?;
+        until("the brokers have touched their memory", || {
+            let before = daemon.cpu()?;
+            std::thread::sleep(QUIET);
+            Ok((daemon.cpu()?.saturating_sub(before) < QUIET / 10).then_some(()))
+        })?;
         let before = daemon.cpu()?;
         self.repeat(requests)?;
         let used = daemon.cpu()?.saturating_sub(before);
