@@ -103,11 +103,12 @@ def test_the_journals_of_743f2ae5_are_replayed(run_folder: Path, name: str, requ
     assert sorted(read, key=lambda value: value[0]) == written
 
 
-def test_a_killed_node_of_0_5_0_opens_whole(run_folder: Path, name: str, request: pytest.FixtureRequest) -> None:
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
+def test_a_killed_node_of_a_release_opens_whole(run_folder: Path, name: str, request: pytest.FixtureRequest, release: str) -> None:
     site = Site(run_folder / name, None, ["broker,controller"])
     request.addfinalizer(site.close)
     (host,) = site.brokers
-    subprocess.run(["tar", "-xf", ARCHIVE.with_name("killed-0.5.0.tar.xz"), "-C", site.folder], check=True)
+    subprocess.run(["tar", "-xf", ARCHIVE.with_name(f"killed-{release}.tar.xz"), "-C", site.folder], check=True)
     assert [b"last" in segment.read_bytes() for segment in host.data.glob("flushed-0/*.log")] == [False]
     registry = f"127.0.0.1:{free_port()}"
     host.configure("", SETTINGS | {"controller.quorum.voters": f"1@{host.controller}", "flowstone.registry.listener": registry})
