@@ -1,11 +1,13 @@
-//! The checks of the security settings that a start makes, for `flowstone info`.
+//! The checks of the security settings that a start makes, for `flowstone info` and `flowstone migration check`.
 
 use crate::delegation::Delegation;
 use crate::login::accounts::Accounts;
 use crate::login::settings::Logins;
+use crate::login::signing_keys::LIMITS;
 use crate::policy::source::Source;
 use crate::tls::stored::{self, Caller};
 use flowstone_config::Config;
+use flowstone_links::http::Endpoint;
 use futures_lite::future::block_on;
 
 /// Reads all stores, JAAS lines and policies, and fails where a start would. Returns the warnings about TLS. It blocks, and
@@ -19,6 +21,28 @@ pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
         Logins::of_listener(config, &endpoint.listener)?;
     }
     Ok(tls.warnings)
+}
+
+/// Calls the OAuth issuers and the OPA server as a node does, and returns the failures. A node starts without these servers, but
+/// then refuses its clients. Settings that [`check`] refuses are left out.
+pub async fn call_servers(config: &Config) -> Vec<String> {
+    let mut failures = Vec::new();
+    for endpoint in config.listeners.iter().chain(&config.controller_listeners) {
+        let listener = &endpoint.listener;
+        if let Ok(Some(logins)) = Logins::of_listener(config, listener)
+            && let Some(keys) = logins.signing_keys()
+            && let Err(why) = keys.fetch_once().await
+        {
+            failures.push(format!("listener {listener}: {why:#}"));
+        }
+    }
+    // Any answer shows that the server is reached and trusted.
+    if let Ok(Some(Source::Server(url, tls))) = Source::read(config)
+        && let Err(why) = Endpoint::new(url, tls).get(&[], LIMITS).await
+    {
+        failures.push(format!("opa.authorizer.url: {why}"));
+    }
+    failures.into_iter().map(|failure| config.without_secrets(failure)).collect()
 }
 
 #[cfg(test)]

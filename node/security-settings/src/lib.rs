@@ -7,7 +7,7 @@
 mod check;
 pub mod delegation;
 
-pub use check::check;
+pub use check::{call_servers, check};
 
 /// What a listener accepts, and how this node authenticates to others.
 pub mod login {

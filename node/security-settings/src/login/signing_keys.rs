@@ -12,7 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tracing::{info, warn};
 
-const LIMITS: Limits = Limits { body_bytes: DOCUMENT_BYTES_MAX, time: Duration::from_secs(10) };
+pub(crate) const LIMITS: Limits =
+    Limits { body_bytes: DOCUMENT_BYTES_MAX, time: Duration::from_secs(10) };
 /// Tokens with unknown keys cause at most one fetch in this time. Everybody can send such tokens.
 const ASKED_MIN: Duration = Duration::from_secs(10);
 /// How often the task looks whether it was asked, and a login whether it was answered.
@@ -89,13 +90,7 @@ impl SigningKeys {
     pub async fn start(self: Arc<Self>, listener: &'static str) -> anyhow::Result<()> {
         let name = self.name;
         let whose = || format!("listener {listener}: {name}");
-        let source = match &self.place {
-            Place::File(path) => Source::File(path.clone()),
-            Place::Web(url, tls) => Source::Web(Box::new(Endpoint::new(
-                url.parse::<Url>().with_context(whose)?,
-                tls.clone(),
-            ))),
-        };
+        let source = self.source().with_context(whose)?;
         let mut outcome = self.fetch(&source).await;
         if let (Source::File(_), Err(why)) = (&source, &outcome) {
             return Err(anyhow!("{}: {why:#}", whose()));
@@ -134,6 +129,21 @@ impl SigningKeys {
             }
         });
         Ok(())
+    }
+
+    /// Fetches the keys once.
+    pub(crate) async fn fetch_once(&self) -> anyhow::Result<()> {
+        let source = self.source().context(self.name)?;
+        self.fetch(&source).await.context(self.name)
+    }
+
+    fn source(&self) -> anyhow::Result<Source> {
+        Ok(match &self.place {
+            Place::File(path) => Source::File(path.clone()),
+            Place::Web(url, tls) => {
+                Source::Web(Box::new(Endpoint::new(url.parse::<Url>()?, tls.clone())))
+            }
+        })
     }
 
     async fn fetch(&self, source: &Source) -> anyhow::Result<()> {

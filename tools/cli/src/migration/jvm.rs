@@ -52,7 +52,7 @@ fn judge(config: &Config, name: &str, value: &str) -> Option<Finding> {
     let mut listeners = with_tls.map(|(name, _)| name).filter(|it| checks_certificates(config, it));
     let lacking = listeners.find(|listener| !keys.iter().any(|key| is_set(listener, key)));
     let Some(listener) = lacking else {
-        let advice = "No listener depends on it. For HTTPS servers, such as that of an OAuth issuer, see docs/tls.md.";
+        let advice = "Flowstone ignores it. The TLS of the listeners does not depend on it.";
         return Some(Finding::new("JVM options", State::Warning, name, advice));
     };
     let found = format!("{name} applies to the listener {listener}");

@@ -21,12 +21,12 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use flowstone_config::{Config, properties};
-use flowstone_health::by_urgency;
+use flowstone_health::{by_urgency, judge};
 use flowstone_metadata::{Image, MetadataVersion};
 use serde_json::json;
 
 use self::effective::Effective;
-use crate::client::OwnNode;
+use crate::client::{OwnNode, block_on};
 use crate::commands::metadata::Files;
 use crate::finding::{self, Finding, State};
 use crate::node_config::{self, OUTSIDE};
@@ -35,10 +35,11 @@ use crate::{Common, doctor};
 
 const CHECK_EXAMPLES: &str = "\
 Examples:
-  sudo flowstone migration check -c /etc/kafka/server.properties
+  sudo KAFKA_OPTS=\"$KAFKA_OPTS\" flowstone migration check -c /etc/kafka/server.properties
 
 Run it on each node while Kafka runs, with Kafka's KAFKA_OPTS. It checks Kafka's version, the configs of the node and of
 each topic, plugins, the JVM's security options, limits, groups, old clients, segments, the service's rights and the drives.
+It calls the OAuth issuers and the OPA server that the file names.
 Without -b, it connects with the node's own credentials.
 The exit status is 1 if the node cannot be migrated as it is. Warnings name what will work differently.";
 const DEFAULTS_EXAMPLES: &str = "\
@@ -152,13 +153,23 @@ fn check(common: &Common, node: &Node, service: &rights::Service) -> anyhow::Res
     }
     let of_node = running::check(&as_node(common, &config), &config, image.as_ref().ok());
     findings.extend(of_node.unwrap_or_else(|failure| {
-        let advice = "Start Kafka. If the node's own principal may not describe the cluster, give -b and --command-config.";
+        let advice = "Start Kafka. If the node's own principal may not describe the cluster, give -b and --command-config. A \
+                      dedicated controller answers only with metadata.version 3.7 or higher, which kafka-features.sh sets.";
         vec![Finding::new("node", State::Wrong, failure.to_string(), advice)]
     }));
+    findings.push(servers(&config));
     findings.extend(jvm::check(&config, OUTSIDE.variable));
     findings.extend(drives::check(&config));
     findings.push(service.check(&config, || wrong(keys::check(&name, &bytes).1)));
     Ok(findings)
+}
+
+/// Kafka may trust these servers through its JVM's options, or through the CAs of its JDK.
+fn servers(config: &Config) -> Finding {
+    let failures = block_on(flowstone_security_settings::call_servers(config));
+    let advice = "Flowstone would refuse the clients. It trusts the CAs of the host, and not those of the JVM. Name another CA in \
+                  sasl.jaas.config (docs/authentication.md), or in opa.authorizer.truststore.path.";
+    judge("OAuth and OPA", State::Wrong, &failures, "no issuer or policy server fails", advice)
 }
 
 fn print_defaults(common: &Common, node: &Node) -> anyhow::Result<()> {

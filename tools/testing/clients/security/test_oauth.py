@@ -12,6 +12,7 @@ import pytest
 from confluent_kafka import KafkaError, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from harness.certificates import Authority
+from harness.command import Command
 from harness.issuer import AUDIENCE, NAME, SECRET, Issuer, Key, encoded
 from harness.logins import AUTHORIZER, ON_KAFKA, broker_with_controller, client_file, java, of_both, run
 from harness.places import FLOWSTONE, free_port
@@ -222,6 +223,35 @@ def test_a_key_that_is_removed_from_a_file_ends(issuer, run_folder):
         file.write_text("{")
         until(lambda: "it is not JSON" in node.log.read_text(), 30, "the warning")
         assert log_in(node, new.token())
+
+
+def test_the_migration_check_names_an_issuer_that_only_the_jvm_trusts(issuer, tmp_path):
+    def failures(trust):
+        keys = {
+            "process.roles": "broker,controller",
+            "node.id": "1",
+            "log.dirs": tmp_path,
+            "listeners": f"SASL_PLAINTEXT://127.0.0.1:{free_port()},CONTROLLER://127.0.0.1:{free_port()}",
+            "listener.security.protocol.map": "SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+            "inter.broker.listener.name": "SASL_PLAINTEXT",
+            "controller.listener.names": "CONTROLLER",
+            "controller.quorum.bootstrap.servers": "127.0.0.1:1",
+            "sasl.enabled.mechanisms": "OAUTHBEARER",
+            "sasl.mechanism.inter.broker.protocol": "OAUTHBEARER",
+            "sasl.oauthbearer.jwks.endpoint.url": f"{issuer.url}/keys",
+            "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": f"{MODULE} {trust};",
+            "listener.name.sasl_plaintext.oauthbearer.sasl.server.callback.handler.class": f"{PACKAGE}.OAuthBearerValidatorCallbackHandler",
+        }
+        file = tmp_path / "server.properties"
+        file.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
+        # No node runs, so other checks fail.
+        rows = Command(None, "--timeout", "1s")(f"migration check -c {file}", status=1)
+        assert [row["state"] for row in rows if row["check"] == "security"] != ["wrong"], rows
+        return [row["found"] for row in rows if (row["check"], row["state"]) == ("OAuth and OPA", "wrong")]
+
+    (failure,) = failures("")
+    assert failure.startswith("listener SASL_PLAINTEXT: sasl.oauthbearer.jwks.endpoint.url: ")
+    assert failures(issuer.trust) == []
 
 
 @pytest.mark.skipif(ON_KAFKA, reason="Kafka does not start without its provider")
