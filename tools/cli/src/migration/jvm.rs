@@ -8,6 +8,8 @@ use crate::finding::{Finding, State};
 const TRUSTSTORE: &str = "-Djavax.net.ssl.trustStore";
 const REVOCATION: [&str; 2] =
     ["-Dcom.sun.net.ssl.checkRevocation", "-Dcom.sun.security.enableCRLDP"];
+/// Strimzi's OAuth handler also reads its options from these.
+const STRIMZI: &str = "-Doauth.";
 /// Flowstone has neither finite-field key exchange nor renegotiation. The others only describe a store.
 const HARMLESS: [&str; 5] = [
     "-Djdk.tls.ephemeralDHKeySize",
@@ -39,6 +41,9 @@ fn judge(config: &Config, name: &str, value: &str) -> Option<Finding> {
             &["flowstone.ssl.crl.location"],
             "Flowstone would accept revoked certificates. Set flowstone.ssl.crl.location to the revocation lists.",
         )
+    } else if name.starts_with(STRIMZI) {
+        let advice = "Flowstone would check tokens without it. Move it into the listener's sasl.jaas.config.";
+        return Some(Finding::new("JVM options", State::Wrong, name, advice));
     } else {
         let is_among = |prefixes: &[&str]| prefixes.iter().any(|it| name.starts_with(it));
         let advice = "Flowstone has no JVM. Set the ssl.* keys that do the same (docs/tls.md).";
@@ -88,6 +93,7 @@ mod tests {
             Some(State::Warning)
         );
         assert_eq!(state("", REVOCATION[0], "false"), None);
+        assert_eq!(state("", "-Doauth.check.audience", "true"), Some(State::Wrong));
         assert_eq!(state("", "-Djdk.tls.namedGroups", "x25519"), Some(State::Warning));
         assert_eq!(state("", "-Djdk.tls.ephemeralDHKeySize", "2048"), None);
     }

@@ -167,8 +167,8 @@ fn check(common: &Common, node: &Node, service: &rights::Service) -> anyhow::Res
 /// Kafka may trust these servers through its JVM's options, or through the CAs of its JDK.
 fn servers(config: &Config) -> Finding {
     let failures = block_on(flowstone_security_settings::call_servers(config));
-    let advice = "Flowstone would refuse the clients. It trusts the CAs of the host, and not those of the JVM. Name another CA in \
-                  sasl.jaas.config (docs/authentication.md), or in opa.authorizer.truststore.path.";
+    let advice = "Flowstone would refuse the clients. It follows no redirect, uses no proxy, and trusts only the CAs of the host. \
+                  Name another CA in sasl.jaas.config (docs/authentication.md), or in opa.authorizer.truststore.path.";
     judge("OAuth and OPA", State::Wrong, &failures, "no issuer or policy server fails", advice)
 }
 
