@@ -98,11 +98,15 @@ def test_each_way_to_create_or_change_a_topic_is_judged(admin, flowstone):
 
 
 def test_a_topic_is_not_created_automatically_with_defaults_that_break_a_rule(site):
-    broker = site.brokers[0]
-    producer = Producer({"bootstrap.servers": broker.bootstrap, "log_level": 0})
+    def reasons():
+        """The producer may ask any broker, and asks again."""
+        lines = (line for broker in site.brokers for line in broker.log.read_text().splitlines())
+        return [line for line in lines if "cannot auto-create a topic: Topic 'team.auto'" in line]
+
+    producer = Producer({"bootstrap.servers": site.brokers[0].bootstrap, "log_level": 0})
     producer.produce("team.auto", b"x")
-    until(lambda: "cannot auto-create a topic: Topic 'team.auto'" in broker.log.read_text(), what="the reason in the log")
-    assert named(broker.log.read_text()) == ["min.replicas", "min.insync.replicas", "max.retention.ms"]
+    until(reasons, what="the reason in the log")
+    assert named(reasons()[0]) == ["min.replicas", "min.insync.replicas", "max.retention.ms"]
     assert "team.auto" not in producer.list_topics(timeout=HANG_SECONDS).topics
     producer.purge()
 
