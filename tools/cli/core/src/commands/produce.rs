@@ -3,7 +3,7 @@
 mod encoded;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::mem;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex};
@@ -93,8 +93,10 @@ enum InputFormat {
 const BATCH_BYTES: usize = 256 << 10;
 /// How long a line may wait for others to fill its batch.
 const LINGER: Duration = Duration::from_millis(5);
-/// Lines read ahead of what is sent, at most.
-const LINES_AHEAD: usize = 10_000;
+/// Bytes that are read at once: what a pipe holds.
+const READ_BYTES: usize = 64 << 10;
+/// Chunks of lines read ahead of what is sent, at most.
+const CHUNKS_AHEAD: usize = 64;
 /// Their bytes, at most; a longer line is read alone. As much as Kafka's producer buffers by default.
 const BYTES_AHEAD: usize = 32 << 20;
 /// The longest line: no broker takes a larger request by default (socket.request.max.bytes).
@@ -138,7 +140,9 @@ impl Produce {
             block_on(Producer::new(&mut cluster, &self.topic, self.acks, self.compression))?;
         let led = topic.led(&topic.indices());
         let filling = Filling::default();
-        let mut sending = Sending { cluster, producer, topic, led, filling, turn: 0, sent: 0 };
+        let batch_bytes = self.batch_bytes.map(|bytes| bytes as usize);
+        let mut sending =
+            Sending { cluster, producer, topic, led, filling, batch_bytes, turn: 0, sent: 0 };
         let result = self.send_lines(&mut sending, encoding.as_ref());
         let Sending { filling, sent, .. } = sending;
         if let Err(error) = result {
@@ -164,48 +168,48 @@ impl Produce {
         let input = Input::read(|| io::stdin().lock());
         let mut number = 0_u64;
         let mut warned = BTreeSet::new();
-        let mut batch_bytes = self.batch_bytes.map(|bytes| bytes as usize);
         loop {
-            let line = match input.next(&sending.filling) {
-                Next::Line(line) => line,
+            let chunk = match input.next(&sending.filling) {
+                Next::Chunk(Ok(chunk)) => chunk,
+                Next::Chunk(Err(error)) => {
+                    sending.flush()?;
+                    let line = format!("line {}", number + 1);
+                    return Err(error).context("standard input").context(line);
+                }
                 Next::Rest => {
                     sending.flush()?;
                     continue;
                 }
                 Next::End => return sending.flush(),
             };
-            number += 1;
-            if line.as_ref().is_ok_and(|line| self.is_skipped(line)) {
-                continue;
-            }
-            let mut warn = |warning: &str| {
-                if warned.insert(warning.to_owned()) {
-                    eprintln!("flowstone: line {number}: {warning} (not repeated for later lines)");
+            let now = now_ms();
+            for line in lines_of(&chunk) {
+                number += 1;
+                if self.is_skipped(line) {
+                    continue;
                 }
-            };
-            let read = line.context("standard input").and_then(|line| {
-                Ok(self.record(&line, encoding, &mut warn).map_err(Failure::Usage)?)
-            });
-            if let Ok((_, record)) = &read
-                && !sending.filling.records.is_empty()
-                && let bytes_max = *batch_bytes.get_or_insert_with(|| sending.default_batch_bytes())
-                && !sending.filling.has_room(record, bytes_max)
-            {
-                sending.flush()?;
-            }
-            let placed = read.and_then(|(partition, record)| {
-                let partition = self.place(sending, partition, &record);
-                Ok((partition.map_err(Failure::Usage)?, record))
-            });
-            match placed {
-                Ok((partition, record)) => sending.filling.add(partition, record),
-                Err(error) => {
-                    sending.flush()?; // What came before is stored, so that one can go on from here.
-                    return Err(error.context(format!("line {number}")));
+                let mut warn = |warning: &str| {
+                    if !warned.contains(warning) {
+                        warned.insert(warning.to_owned());
+                        eprintln!(
+                            "flowstone: line {number}: {warning} (not repeated for later lines)"
+                        );
+                    }
+                };
+                let read = self.record(line, now, encoding, &mut warn);
+                if let Ok((_, record)) = &read {
+                    sending.make_room(record)?;
                 }
-            }
-            if sending.filling.bytes >= batch_bytes.unwrap_or(BATCH_BYTES) {
-                sending.flush()?;
+                let placed = read.and_then(|(partition, record)| {
+                    Ok((self.place(sending, partition, &record)?, record))
+                });
+                match placed {
+                    Ok((partition, record)) => sending.add(partition, record)?,
+                    Err(why) => {
+                        sending.flush()?; // What came before is stored, so that one can go on from here.
+                        return Err(Failure::Usage(why)).context(format!("line {number}"));
+                    }
+                }
             }
         }
     }
@@ -228,20 +232,23 @@ impl Produce {
         record: &Outgoing,
     ) -> Result<i32, String> {
         let Sending { topic, led, turn, .. } = sending;
+        if let Some(partition) = self.partition.or(wanted) {
+            topic.partition(partition).map_err(|failure| failure.to_string())?;
+            return Ok(partition);
+        }
         let partitions = topic.partitions.len();
-        let partition = self.partition.or(wanted).unwrap_or_else(|| match &record.key {
+        Ok(match &record.key {
             Some(key) => partition_of(key, partitions),
             None if led.is_empty() => (turn % partitions) as i32,
             None => led[turn % led.len()],
-        });
-        topic.partition(partition).map_err(|failure| failure.to_string())?;
-        Ok(partition)
+        })
     }
 
     /// The record of a line, and the partition where the line says one.
     fn record(
         &self,
         line: &[u8],
+        now: i64,
         encoding: Option<&Encoding>,
         warn: &mut impl FnMut(&str),
     ) -> Result<(Option<i32>, Outgoing), String> {
@@ -253,7 +260,6 @@ impl Produce {
             .iter()
             .map(|(name, value)| (name.clone().into_bytes(), Some(value.clone().into_bytes())))
             .collect();
-        let now = now_ms();
         if self.format == InputFormat::Json {
             let (partition, mut record) = record_json::read(line, now, warn)?;
             if time::unusual(record.timestamp).is_some() {
@@ -296,6 +302,8 @@ struct Sending {
     /// Its partitions that have a leader. Records without keys go there.
     led: Vec<i32>,
     filling: Filling,
+    /// The largest batch. Its default is looked up once a batch gets a second record.
+    batch_bytes: Option<usize>,
     /// Batches so far: those without keys take turns.
     turn: usize,
     /// Records that count as sent.
@@ -303,6 +311,24 @@ struct Sending {
 }
 
 impl Sending {
+    /// Sends what is there if this record does not fit beside it.
+    fn make_room(&mut self, record: &Outgoing) -> anyhow::Result<()> {
+        if self.filling.records.is_empty() {
+            return Ok(());
+        }
+        let known = self.batch_bytes;
+        let bytes_max = known.unwrap_or_else(|| self.default_batch_bytes());
+        self.batch_bytes = Some(bytes_max);
+        if self.filling.has_room(record, bytes_max) { Ok(()) } else { self.flush() }
+    }
+
+    /// Adds a record, and sends the batches if they are full.
+    fn add(&mut self, partition: i32, record: Outgoing) -> anyhow::Result<()> {
+        self.filling.add(partition, record);
+        let is_full = self.filling.bytes >= self.batch_bytes.unwrap_or(BATCH_BYTES);
+        if is_full { self.flush() } else { Ok(()) }
+    }
+
     /// Half of max.message.bytes leaves room for the headers of the batch and of its records. The principal may not see that key.
     fn default_batch_bytes(&mut self) -> usize {
         let configs = block_on(self.cluster.topic_config(&self.topic.name)).unwrap_or_default();
@@ -339,7 +365,7 @@ impl Sending {
 }
 
 enum Next {
-    Line(io::Result<Vec<u8>>),
+    Chunk(io::Result<Vec<u8>>),
     /// None for now, and what is there already should not wait any longer.
     Rest,
     End,
@@ -347,38 +373,38 @@ enum Next {
 
 /// Lines that are read beside the sending, so that a batch need not wait for a line.
 struct Input {
-    lines: Receiver<io::Result<Vec<u8>>>,
+    chunks: Receiver<io::Result<Vec<u8>>>,
     ahead: Arc<Ahead>,
 }
 
 impl Input {
     /// Reads what `open` gives, in a thread of its own.
-    fn read<R: BufRead>(open: impl FnOnce() -> R + Send + 'static) -> Self {
-        let (sender, lines) = mpsc::sync_channel(LINES_AHEAD);
+    fn read<R: Read>(open: impl FnOnce() -> R + Send + 'static) -> Self {
+        let (sender, chunks) = mpsc::sync_channel(CHUNKS_AHEAD);
         let ahead = Arc::<Ahead>::default();
         let noted = Arc::clone(&ahead);
         std::thread::spawn(move || {
-            for line in Lines::new(open()) {
-                let failed = line.is_err();
-                noted.add(line.as_ref().map_or(0, Vec::len));
-                if sender.send(line).is_err() || failed {
+            for chunk in Chunks::new(open()) {
+                let failed = chunk.is_err();
+                noted.add(chunk.as_ref().map_or(0, Vec::len));
+                if sender.send(chunk).is_err() || failed {
                     return; // Nobody listens any more.
                 }
             }
         });
-        Self { lines, ahead }
+        Self { chunks, ahead }
     }
 
     fn next(&self, filling: &Filling) -> Next {
         let received = if filling.records.is_empty() {
-            self.lines.recv().map_err(|_| RecvTimeoutError::Disconnected)
+            self.chunks.recv().map_err(|_| RecvTimeoutError::Disconnected)
         } else {
-            self.lines.recv_timeout(LINGER)
+            self.chunks.recv_timeout(LINGER)
         };
         match received {
-            Ok(line) => {
-                self.ahead.remove(line.as_ref().map_or(0, Vec::len));
-                Next::Line(line)
+            Ok(chunk) => {
+                self.ahead.remove(chunk.as_ref().map_or(0, Vec::len));
+                Next::Chunk(chunk)
             }
             Err(RecvTimeoutError::Timeout) => Next::Rest,
             Err(RecvTimeoutError::Disconnected) => Next::End,
@@ -394,15 +420,15 @@ struct Ahead {
 }
 
 impl Ahead {
-    /// Waits until there is room for a line.
-    fn add(&self, line: usize) {
+    /// Waits until there is room for a chunk.
+    fn add(&self, chunk: usize) {
         let bytes = self.bytes.lock().expect("no thread panics and lives");
-        let is_full = |bytes: &mut usize| *bytes > 0 && *bytes + line > BYTES_AHEAD;
-        *self.fewer.wait_while(bytes, is_full).expect("no thread panics and lives") += line;
+        let is_full = |bytes: &mut usize| *bytes > 0 && *bytes + chunk > BYTES_AHEAD;
+        *self.fewer.wait_while(bytes, is_full).expect("no thread panics and lives") += chunk;
     }
 
-    fn remove(&self, line: usize) {
-        *self.bytes.lock().expect("no thread panics and lives") -= line;
+    fn remove(&self, chunk: usize) {
+        *self.bytes.lock().expect("no thread panics and lives") -= chunk;
         self.fewer.notify_one();
     }
 }
@@ -427,19 +453,20 @@ fn bytes_of(record: &Outgoing) -> usize {
     field(&record.key) + field(&record.value) + headers.sum::<usize>() + RECORD_OVERHEAD
 }
 
-/// Lines as people's programs save them: with the line ends of Unix or Windows, and perhaps with a byte-order mark.
-struct Lines<R> {
-    input: R,
+/// Whole lines, without a byte-order mark. A chunk has the next line, and those that were read with it. So the threads meet once for many
+/// lines, and no line waits for a later one.
+struct Chunks<R> {
+    input: BufReader<R>,
     begun: bool,
 }
 
-impl<R: BufRead> Lines<R> {
-    const fn new(input: R) -> Self {
-        Self { input, begun: false }
+impl<R: Read> Chunks<R> {
+    fn new(input: R) -> Self {
+        Self { input: BufReader::with_capacity(READ_BYTES, input), begun: false }
     }
 }
 
-impl<R: BufRead> Iterator for Lines<R> {
+impl<R: Read> Iterator for Chunks<R> {
     type Item = io::Result<Vec<u8>>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -470,10 +497,24 @@ impl<R: BufRead> Iterator for Lines<R> {
                 }
             }
         }
-        line.pop_if(|last| *last == b'\n');
-        line.pop_if(|last| *last == b'\r');
+        let buffered = self.input.buffer();
+        let whole = buffered.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        line.extend_from_slice(&buffered[..whole]);
+        self.input.consume(whole);
         Some(Ok(line))
     }
+}
+
+/// The lines of a chunk, without the line ends of Unix or Windows.
+fn lines_of(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let before = rest;
+        // Unlike `split`, it tests many bytes at a time.
+        let length = rest.skip_until(b'\n').ok().filter(|length| *length > 0)?;
+        let line = &before[..length];
+        let line = line.strip_suffix(b"\n").unwrap_or(line);
+        Some(line.strip_suffix(b"\r").unwrap_or(line))
+    })
 }
 
 fn find(line: &[u8], separator: &[u8]) -> Option<usize> {
@@ -500,7 +541,6 @@ pub fn codec(text: &str) -> Result<Codec, String> {
 mod tests {
     use super::*;
     use clap::Parser;
-    use std::io::BufReader;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     fn parse(options: &[&str], line: &str) -> Result<(Option<i32>, Outgoing), String> {
@@ -510,7 +550,7 @@ mod tests {
             produce: Produce,
         }
         let options = ["produce", "t"].iter().chain(options);
-        Line::try_parse_from(options).unwrap().produce.record(line.as_bytes(), None, &mut |_| {})
+        Line::try_parse_from(options).unwrap().produce.record(line.as_bytes(), 0, None, &mut |_| {})
     }
 
     #[test]
@@ -555,7 +595,7 @@ mod tests {
     fn long_lines_wait_until_there_is_room() {
         let taken = Arc::<AtomicUsize>::default();
         let endless = Endless(Arc::clone(&taken));
-        let input = Input::read(move || BufReader::with_capacity(1 << 16, endless));
+        let input = Input::read(move || endless);
         let now = || taken.load(Ordering::Relaxed);
         while now() < BYTES_AHEAD {
             std::thread::yield_now();
@@ -563,14 +603,14 @@ mod tests {
         std::thread::sleep(Duration::from_millis(50));
         assert!(now() <= BYTES_AHEAD + (2 << 20), "{}", now());
         for _ in 0..40 {
-            assert!(matches!(input.next(&Filling::default()), Next::Line(Ok(_))));
+            assert!(matches!(input.next(&Filling::default()), Next::Chunk(Ok(_))));
         }
     }
 
     #[test]
     fn a_line_that_no_broker_takes_is_refused_before_it_is_read_whole() {
         let endless = io::repeat(b'x');
-        let error = Lines::new(BufReader::new(endless)).next().unwrap().unwrap_err();
+        let error = Chunks::new(endless).next().unwrap().unwrap_err();
         assert!(error.to_string().contains("100 MiB"), "{error}");
     }
 
@@ -587,10 +627,22 @@ mod tests {
         assert_eq!((partition, record), (Some(2), want));
     }
 
+    fn lines(input: &[u8]) -> Vec<Vec<u8>> {
+        let chunks: Vec<_> = Chunks::new(input).map(Result::unwrap).collect();
+        chunks.iter().flat_map(|chunk| lines_of(chunk)).map(<[u8]>::to_vec).collect()
+    }
+
+    #[test]
+    fn the_end_of_a_read_cuts_no_line() {
+        for length in READ_BYTES - 5..READ_BYTES + 2 {
+            let long = vec![b'x'; length];
+            let input = [&b"a\n"[..], &long, b"\r\nb\nc"].concat();
+            assert_eq!(lines(&input), [&b"a"[..], &long, b"b", b"c"]);
+        }
+    }
+
     #[test]
     fn line_ends_and_byte_order_marks_are_no_data() {
-        let lines =
-            |input: &'static [u8]| Lines::new(input).map(Result::unwrap).collect::<Vec<_>>();
         for input in [&b"k1:-\nk2:two"[..], b"k1:-\r\nk2:two\r\n", b"\xef\xbb\xbfk1:-\nk2:two\r\n"]
         {
             assert_eq!(lines(input), [&b"k1:-"[..], b"k2:two"]);
@@ -598,7 +650,7 @@ mod tests {
         assert_eq!(lines(b"a\r\r\n\n\xef\xbb\xbfb"), [&b"a\r"[..], b"", b"\xef\xbb\xbfb"]);
         assert_eq!(lines(b"\xef\xbb\xbf").len() + lines(b"").len(), 0);
         for utf16 in [&b"\xff\xfea\0\n\0"[..], b"\xfe\xff\0a\0\n"] {
-            let error = Lines::new(utf16).next().unwrap().unwrap_err();
+            let error = Chunks::new(utf16).next().unwrap().unwrap_err();
             assert!(error.to_string().contains("iconv"), "{error}");
         }
     }

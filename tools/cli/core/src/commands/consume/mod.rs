@@ -103,6 +103,8 @@ enum Format {
     Json,
 }
 
+/// Bytes that are written at once: what a pipe holds.
+const WRITE_BYTES: usize = 64 << 10;
 const FETCH_WAIT: Duration = Duration::from_millis(500);
 const COMMIT_EVERY: Duration = Duration::from_secs(5); // Kafka's default.
 /// How often partitions are looked for that are new, or had no leader.
@@ -168,7 +170,7 @@ impl Consume {
             || Decoding::new(self.registry.settings(common)?, &self.topic, self.group.is_some());
         let mut decoding = self.decode.then(decoding).transpose()?;
         let mut as_kafka = KafkaLines::new(&self.formatter_property, cluster, &self.topic)?;
-        let mut out = BufWriter::new(io::stdout().lock());
+        let mut out = BufWriter::with_capacity(WRITE_BYTES, io::stdout().lock());
         let format = if common.json { Format::Json } else { self.format };
         let mut left = self.count.unwrap_or(u64::MAX);
         let mut committed_at = Instant::now();
@@ -227,6 +229,7 @@ impl Consume {
             let mut printed = BTreeMap::new();
             let left_before = left;
             for mut part in fetched {
+                let mut next = None;
                 for record in &mut part.records {
                     if left == 0 {
                         break;
@@ -251,12 +254,13 @@ impl Consume {
                     if !is_read(written)? {
                         break 'reading;
                     }
-                    printed.insert(part.partition, record.offset.0 + 1);
+                    next = Some(record.offset.0 + 1);
                 }
                 if left > 0 {
                     // Behind batches without records to print, too.
-                    printed.insert(part.partition, reading.reader.position(part.partition));
+                    next = Some(reading.reader.position(part.partition));
                 }
+                printed.extend(next.map(|next| (part.partition, next)));
             }
             if !is_read(out.flush())? {
                 break;
