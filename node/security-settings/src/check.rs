@@ -52,6 +52,9 @@ mod tests {
 
     const PATHS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tls/tests/golden/paths");
     const WITH_CONTROLLER: &str = "process.roles=broker,controller\nnode.id=9\nlisteners=A://localhost:9092,CONTROLLER://:9093";
+    const URL: &str = "sasl.oauthbearer.jwks.endpoint.url=https://localhost/keys";
+    const HANDLER: &str = "listener.name.a.oauthbearer.sasl.server.callback.handler.class=\
+                           org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler";
 
     /// Why a broker with these lines does not start. Empty if it starts.
     fn refusal(protocol: &str, lines: &str) -> String {
@@ -93,26 +96,48 @@ mod tests {
         assert!(why(3).contains("cannot authenticate to other brokers"), "{}", why(3));
     }
 
+    /// The same for a listener with OAUTHBEARER.
+    fn oauth(more: &str) -> String {
+        let lines = format!(
+            "sasl.enabled.mechanisms=OAUTHBEARER\nsasl.mechanism.inter.broker.protocol=OAUTHBEARER\n{WITH_CONTROLLER}\n\
+             listener.name.a.oauthbearer.sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule \
+             required unsecuredLoginStringClaim_sub=\"node\";\n{more}"
+        );
+        refusal("SASL_PLAINTEXT", &lines)
+    }
+
     #[test]
     fn a_jwks_url_needs_a_handler_and_unsigned_tokens_need_none() {
-        const OWN: &str = "listener.name.a.oauthbearer.sasl";
-        const URL: &str = "sasl.oauthbearer.jwks.endpoint.url=https://localhost/keys";
-        const CLASSES: &str = "org.apache.kafka.common.security.oauthbearer";
-        let why = |more: &str| {
-            let lines = format!(
-                "sasl.enabled.mechanisms=OAUTHBEARER\nsasl.mechanism.inter.broker.protocol=OAUTHBEARER\n{WITH_CONTROLLER}\n\
-                 {OWN}.jaas.config={CLASSES}.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub=\"node\";\n{more}"
-            );
-            refusal("SASL_PLAINTEXT", &lines)
-        };
-        assert!(why(URL).contains("has no handler that checks signatures"), "{}", why(URL));
-        let handler = format!(
-            "{OWN}.server.callback.handler.class={CLASSES}.OAuthBearerValidatorCallbackHandler"
-        );
-        assert_eq!(why(&format!("{URL}\n{handler}")), "");
-        let unsigned = handler.replace("OAuthBearerV", "internals.unsecured.OAuthBearerUnsecuredV");
-        assert_eq!(why(&format!("{URL}\n{unsigned}")), "");
-        assert_eq!(why(""), "");
+        assert!(oauth(URL).contains("has no handler that checks signatures"), "{}", oauth(URL));
+        let unsigned = HANDLER.replace("OAuthBearerV", "internals.unsecured.OAuthBearerUnsecuredV");
+        assert_eq!(oauth(&format!("{URL}\n{unsigned}")), "");
+        assert_eq!(oauth(""), "");
+    }
+
+    /// The rule of `BrokerJwtValidator` in Kafka 4.4.
+    #[test]
+    fn signed_tokens_need_an_issuer_and_an_audience_or_their_opt_outs() {
+        for prefix in ["", "listener.name.a.", "listener.name.a.oauthbearer."] {
+            for (keys, missing) in [
+                ("expected.issuer=idp expected.audience=kafka", ""),
+                ("allow.unverified.issuer=true allow.unverified.audience=TRUE", ""),
+                ("expected.issuer=idp allow.unverified.audience=true", ""),
+                ("expected.audience=kafka", "issuer"),
+                ("expected.audience=kafka expected.issuer=", "issuer"),
+                ("allow.unverified.audience=true allow.unverified.issuer=false", "issuer"),
+                ("expected.issuer=idp allow.unverified.issuer=true", "audience"),
+                ("expected.audience=", "issuer audience"),
+            ] {
+                let lines = keys.split(' ').map(|key| format!("{prefix}sasl.oauthbearer.{key}"));
+                let lines = lines.collect::<Vec<_>>().join("\n");
+                let why = oauth(&format!("{URL}\n{HANDLER}\n{lines}"));
+                assert_eq!(why.is_empty(), missing.is_empty(), "{lines}: {why}");
+                for name in ["issuer", "audience"] {
+                    let is_named = why.contains(&format!("Set sasl.oauthbearer.expected.{name}"));
+                    assert_eq!(is_named, missing.contains(name), "{lines}: {why}");
+                }
+            }
+        }
     }
 
     #[test]

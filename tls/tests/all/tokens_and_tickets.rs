@@ -54,8 +54,9 @@ fn times_issuer_and_audience_are_checked() {
         with(Signed { issuer: Some("a".into()), ..rules() }),
         Err(InvalidToken::Issuer(_))
     ));
+    assert!(with(Signed { audiences: vec![], ..rules() }).is_ok());
     assert!(matches!(
-        with(Signed { audiences: vec![], ..rules() }),
+        with(Signed { audiences: vec!["a".into()], ..rules() }),
         Err(InvalidToken::Audience(_))
     ));
     assert_eq!(with(Signed { user_claim: "aud".into(), ..rules() }).as_deref(), Ok("kafka"));

@@ -276,17 +276,42 @@ fn bearer(config: &Config, listener: &str, module: &LoginModule) -> anyhow::Resu
         user_claim: text("sub.claim.name").to_owned(),
         scope_claim: text("scope.claim.name").to_owned(),
     };
-    if signed.issuer.is_none() || signed.audiences.is_empty() {
-        warn!(
-            "listener {listener} may accept OAuth tokens that are meant for other services: set \
-             sasl.oauthbearer.expected.issuer and sasl.oauthbearer.expected.audience"
-        );
-    }
+    check_expected_claims(config, listener, &signed)?;
     let place = with_settings(config, listener, OWN, |settings, cas| {
         Place::new(KEYS_URL, module, settings, cas)
     });
     let keys = SigningKeys::new(KEYS_URL, place.map_err(Error::msg)?, times);
     Ok(Bearer { validator: Validator::Signed(signed), keys: Some(keys) })
+}
+
+/// A provider's keys also sign the tokens of its other tenants and services. So, as in Kafka 4.4, the issuer and the audience
+/// each need an expected value or an opt-out. The error names all that is missing.
+fn check_expected_claims(config: &Config, listener: &str, signed: &Signed) -> anyhow::Result<()> {
+    let claims = [
+        ("issuer", "iss", signed.issuer.is_some()),
+        ("audience", "aud", !signed.audiences.is_empty()),
+    ];
+    let mut steps = Vec::new();
+    for (name, claim, _) in claims.into_iter().filter(|(.., is_set)| !is_set) {
+        let key = format!("sasl.oauthbearer.expected.{name}");
+        let opt_out = format!("sasl.oauthbearer.allow.unverified.{name}");
+        let allowed = config.mechanism_text(listener, SaslMechanism::OAuthBearer, &opt_out);
+        if allowed.is_some_and(|text| text.trim().eq_ignore_ascii_case("true")) {
+            warn!(
+                "listener {listener} accepts OAuth tokens with any {name}. To check it, set {key}"
+            );
+        } else {
+            steps.push(format!(
+                "Set {key} to the \"{claim}\" claim of your tokens, or accept any {name} with {opt_out}=true"
+            ));
+        }
+    }
+    ensure!(
+        steps.is_empty(),
+        "listener {listener} does not know which OAuth tokens are meant for this cluster. {}",
+        steps.join(". ")
+    );
+    Ok(())
 }
 
 fn kerberos(config: &Config, listener: &str, module: &LoginModule) -> anyhow::Result<Kerberos> {

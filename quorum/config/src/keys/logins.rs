@@ -66,9 +66,13 @@ other_keys! {
         "sasl.oauthbearer.token.endpoint.url" String = none, ANY, ReadOnly,
             "URL from which this node gets its own tokens: https, http or file.";
         "sasl.oauthbearer.expected.audience" List = "", ANY, ReadOnly,
-            "Audiences of which a token must name one. Without any, a token must name none.";
+            "Audiences of which a token must name one. Kafka's handler for signed tokens needs it.";
         "sasl.oauthbearer.expected.issuer" String = none, ANY, ReadOnly,
-            "Issuer a token must name.";
+            "Issuer a token must name. Kafka's handler for signed tokens needs it.";
+        "sasl.oauthbearer.allow.unverified.audience" Boolean = "false", ANY, ReadOnly,
+            "Whether sasl.oauthbearer.expected.audience may be missing. Tokens for any audience are then accepted.";
+        "sasl.oauthbearer.allow.unverified.issuer" Boolean = "false", ANY, ReadOnly,
+            "Whether sasl.oauthbearer.expected.issuer may be missing. Tokens of any issuer are then accepted.";
         "sasl.oauthbearer.clock.skew.seconds" Int = "30", ANY, ReadOnly,
             "Allowed difference between clocks.";
         "sasl.oauthbearer.sub.claim.name" String = "sub", ANY, ReadOnly,

@@ -9,7 +9,6 @@ use super::{
 
 const STREAMS: &str = "streams groups use the sticky assignor, without warm-up tasks and rack tags";
 const DECOMPRESSED: &str = "the decompressed size of a batch has a fixed limit";
-const TOKENS: &str = "only sasl.oauthbearer.expected.audience and sasl.oauthbearer.expected.issuer decide which tokens are valid";
 
 other_keys! {
     /// The server keys.
@@ -45,12 +44,6 @@ other_keys! {
     Treatment::NotNeeded(DECOMPRESSED) => {
         "max.decompressed.message.bytes" Int = "2147483639", at_least(1), ClusterWide,
             "Largest record after decompression.";
-    }
-    Treatment::NotNeeded(TOKENS) => {
-        "sasl.oauthbearer.allow.unverified.audience" Boolean = "false", ANY, ReadOnly,
-            "Whether tokens for any audience are accepted.";
-        "sasl.oauthbearer.allow.unverified.issuer" Boolean = "false", ANY, ReadOnly,
-            "Whether tokens of any issuer are accepted.";
     }
     Treatment::Internal => {
         "group.share.dlq.manager.class.name" String =

@@ -21,9 +21,9 @@ pub enum Validator {
 /// The `sasl.oauthbearer.*` keys.
 #[derive(Debug)]
 pub struct Signed {
-    /// `expected.issuer`.
+    /// `expected.issuer`. Without one, any issuer passes.
     pub issuer: Option<String>,
-    /// `expected.audience`.
+    /// `expected.audience`. Without any, any audience passes.
     pub audiences: Vec<String>,
     /// `clock.skew.seconds`, in milliseconds.
     pub skew_ms: i64,
@@ -113,14 +113,10 @@ impl Signed {
         if self.issuer.is_some() && issuer != self.issuer.as_deref() {
             return Err(InvalidToken::Issuer(shown(issuer.unwrap_or_default())));
         }
-        // A token for some audience is not for a broker that expects none (RFC 7519, section 4.1.3).
-        let named = texts(claims, "aud")?;
-        let is_for_us = match &named {
-            Some(named) => self.audiences.iter().any(|own| named.contains(&own.as_str())),
-            None => self.audiences.is_empty(),
-        };
-        if !is_for_us {
-            return Err(InvalidToken::Audience(shown(&named.unwrap_or_default().join(","))));
+        let named = texts(claims, "aud")?.unwrap_or_default();
+        let is_for_us = self.audiences.iter().any(|own| named.contains(&own.as_str()));
+        if !self.audiences.is_empty() && !is_for_us {
+            return Err(InvalidToken::Audience(shown(&named.join(","))));
         }
         // Kafka takes a scope of another type as none.
         let scopes = texts(claims, &self.scope_claim).ok().flatten().unwrap_or_default();

@@ -139,8 +139,13 @@ mod tests {
             listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config=\
             org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;\n\
             sasl.oauthbearer.jwks.endpoint.url=https://localhost/keys";
+        let signed = format!(
+            "{oauth}\nlistener.name.sasl_plaintext.oauthbearer.sasl.server.callback.handler.class=\
+             org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler"
+        );
         for (lines, cause) in [
             (oauth, "has no handler that checks signatures"),
+            (signed.as_str(), "Set sasl.oauthbearer.expected.issuer"),
             ("flowstone.opa.policy.path=/kafka.rego", "no request would be checked"),
         ] {
             let (_, found) = not_good(lines);

@@ -4,6 +4,7 @@ import hmac
 import json
 import socket
 import struct
+import subprocess
 import time
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -15,8 +16,8 @@ from harness.certificates import Authority
 from harness.command import Command
 from harness.issuer import AUDIENCE, NAME, SECRET, Issuer, Key, encoded
 from harness.logins import AUTHORIZER, ON_KAFKA, broker_with_controller, client_file, java, of_both, run
-from harness.places import FLOWSTONE, free_port
-from harness.until import until
+from harness.places import FLOWSTONE, FLOWSTONED, free_port
+from harness.until import HANG_SECONDS, until
 
 PACKAGE = "org.apache.kafka.common.security.oauthbearer"
 MODULE = f"{PACKAGE}.OAuthBearerLoginModule required"
@@ -200,6 +201,7 @@ def with_keys_at(folder, url, more=None):
     keys = {
         "listener.security.protocol.map": "BROKER:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
         "sasl.oauthbearer.jwks.endpoint.url": url,
+        "sasl.oauthbearer.expected.issuer": NAME,
         "sasl.oauthbearer.expected.audience": AUDIENCE,
     }
     return broker_with_controller(folder, of_both("OAUTHBEARER", handler) | keys | (more or {}))
@@ -225,25 +227,55 @@ def test_a_key_that_is_removed_from_a_file_ends(issuer, run_folder):
         assert log_in(node, new.token())
 
 
+@pytest.mark.skipif(ON_KAFKA, reason="Kafka's broker needs a token of its own")
+@pytest.mark.parametrize(("free", "passes"), [("issuer", "iss"), ("audience", "aud")])
+def test_an_opt_out_lifts_only_the_check_whose_key_is_missing(issuer, tmp_path, free, passes):
+    key = issuer.keys[-1]
+    keys = {f"sasl.oauthbearer.allow.unverified.{name}": "true" for name in ("issuer", "audience")} | {f"sasl.oauthbearer.expected.{free}": ""}
+    with with_keys_at(tmp_path / "nodes", key_file(tmp_path / "keys.json", key), keys) as node:
+        for claim in ("iss", "aud"):
+            for value in ("stranger", None):
+                assert (log_in(node, key.token(**{claim: value})) is not None) == (claim == passes), (claim, value)
+        assert f"accepts OAuth tokens with any {free}" in node.log.read_text()
+
+
+def node_file(issuer, folder, trust, more=None):
+    """The server.properties of a node that takes signed tokens."""
+    keys = {
+        "process.roles": "broker,controller",
+        "node.id": "1",
+        "log.dirs": folder / "data",
+        "listeners": f"SASL_PLAINTEXT://127.0.0.1:{free_port()},CONTROLLER://127.0.0.1:{free_port()}",
+        "listener.security.protocol.map": "SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+        "inter.broker.listener.name": "SASL_PLAINTEXT",
+        "controller.listener.names": "CONTROLLER",
+        "controller.quorum.bootstrap.servers": "127.0.0.1:1",
+        "sasl.enabled.mechanisms": "OAUTHBEARER",
+        "sasl.mechanism.inter.broker.protocol": "OAUTHBEARER",
+        "sasl.oauthbearer.jwks.endpoint.url": f"{issuer.url}/keys",
+        "sasl.oauthbearer.expected.issuer": NAME,
+        "sasl.oauthbearer.expected.audience": AUDIENCE,
+        "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": f"{MODULE} {trust};",
+        "listener.name.sasl_plaintext.oauthbearer.sasl.server.callback.handler.class": f"{PACKAGE}.OAuthBearerValidatorCallbackHandler",
+    }
+    file = folder / "server.properties"
+    file.write_text("".join(f"{key}={value}\n" for key, value in (keys | (more or {})).items()))
+    return file
+
+
+def test_a_missing_issuer_is_named_before_and_at_the_start(issuer, tmp_path):
+    flowstone, file = Command(None), node_file(issuer, tmp_path, issuer.trust)
+    flowstone(f"format -c {file} -t MkU3OEVBNTcwNTJENDM2Qk --standalone")
+    flowstone(f"info -c {file}")
+    node_file(issuer, tmp_path, issuer.trust, {"sasl.oauthbearer.expected.issuer": ""})
+    assert "Set sasl.oauthbearer.expected.issuer" in flowstone.fails(f"info -c {file}", 1)
+    done = subprocess.run([FLOWSTONED, "-c", file], capture_output=True, text=True, check=False, timeout=HANG_SECONDS)
+    assert (done.returncode, "Set sasl.oauthbearer.expected.issuer" in done.stderr) == (1, True), done.stderr
+
+
 def test_the_migration_check_names_an_issuer_that_only_the_jvm_trusts(issuer, tmp_path):
     def failures(trust):
-        keys = {
-            "process.roles": "broker,controller",
-            "node.id": "1",
-            "log.dirs": tmp_path,
-            "listeners": f"SASL_PLAINTEXT://127.0.0.1:{free_port()},CONTROLLER://127.0.0.1:{free_port()}",
-            "listener.security.protocol.map": "SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
-            "inter.broker.listener.name": "SASL_PLAINTEXT",
-            "controller.listener.names": "CONTROLLER",
-            "controller.quorum.bootstrap.servers": "127.0.0.1:1",
-            "sasl.enabled.mechanisms": "OAUTHBEARER",
-            "sasl.mechanism.inter.broker.protocol": "OAUTHBEARER",
-            "sasl.oauthbearer.jwks.endpoint.url": f"{issuer.url}/keys",
-            "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": f"{MODULE} {trust};",
-            "listener.name.sasl_plaintext.oauthbearer.sasl.server.callback.handler.class": f"{PACKAGE}.OAuthBearerValidatorCallbackHandler",
-        }
-        file = tmp_path / "server.properties"
-        file.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
+        file = node_file(issuer, tmp_path, trust)
         # No node runs, so other checks fail.
         rows = Command(None, "--timeout", "1s")(f"migration check -c {file}", status=1)
         assert [row["state"] for row in rows if row["check"] == "security"] != ["wrong"], rows
