@@ -27,7 +27,6 @@ pub fn diagnose_cluster(cluster: &ClusterFacts) -> Vec<Finding> {
     let mut findings = of_brokers(cluster);
     findings.extend([offline(cluster), preferred_leaders(cluster)]);
     findings.extend(super::groups::check(cluster));
-    findings.extend(moves(cluster));
     findings.extend(SYMPTOMS.iter().filter_map(|rule| symptoms(cluster, rule)));
     findings.extend(io_choice(cluster));
     findings.extend(old_clients(cluster));
@@ -217,8 +216,8 @@ pub fn availability(cluster: &ClusterFacts) -> Vec<Finding> {
 
 fn of_brokers(cluster: &ClusterFacts) -> Vec<Finding> {
     let always = [fenced, advertised, leaderless, refusing, lagging_replicas];
-    let reported = [stuck_metadata(cluster), damaged_segments(cluster)].into_iter().flatten();
-    always.into_iter().map(|rule| rule(cluster)).chain(reported).collect()
+    let if_found = [stuck_metadata(cluster), damaged_segments(cluster), moves(cluster)];
+    always.into_iter().map(|rule| rule(cluster)).chain(if_found.into_iter().flatten()).collect()
 }
 
 /// `None` without evidence, because only Flowstone brokers report it, and only of the records that were read.
@@ -340,12 +339,6 @@ fn leaderless(cluster: &ClusterFacts) -> Finding {
     judge("leaders", State::Wrong, &evidence, "each partition has one", advice)
 }
 
-/// As Kafka counts: a partition with fewer replicas needs only these.
-pub fn min_in_sync(topic: &Topic, replicas: usize) -> usize {
-    let set = topic.settings.get("min.insync.replicas").and_then(|text| text.parse().ok());
-    set.unwrap_or(1).min(replicas)
-}
-
 /// Why the first of these replicas that takes no records takes none, such as ` (broker 4: its disk is full)`.
 fn first_broken<'a>(
     cluster: &ClusterFacts,
@@ -363,9 +356,7 @@ fn refusing(cluster: &ClusterFacts) -> Finding {
         why.filter(|_| partition.leader >= 0)
     });
     let evidence = partitions(cluster, |topic, partition| {
-        let original =
-            partition.replicas.len().saturating_sub(cluster.added(topic, partition).len());
-        partition.leader >= 0 && partition.isr.len() < min_in_sync(topic, original)
+        partition.leader >= 0 && partition.isr.len() < cluster.min_in_sync(topic, partition)
     });
     if !broken.is_empty() {
         broken.extend(evidence);

@@ -10,6 +10,7 @@ use flowstone_wire::symptoms::{Kind, RequestTimes, SlowRequests, Symptom, Sympto
 use flowstone_wire::tiered::TieredStatus;
 
 use crate::lag::Group;
+use crate::nodes::APACHE_KAFKA;
 
 /// What the brokers of a cluster said.
 #[derive(Clone, Default, Debug)]
@@ -40,7 +41,7 @@ pub struct ClusterFacts {
     pub tiered: BTreeMap<i32, TieredStatus>,
     /// The groups of all types.
     pub groups: Vec<Group>,
-    /// By topic and partition: the replicas that a move adds. Only `doctor` asks for them, and only while all brokers serve.
+    /// By topic and partition: the replicas that a move adds. Only a controller tells them.
     pub adding: BTreeMap<(String, i32), Vec<i32>>,
     /// The ACLs that allow something. `None` without an authorizer, and if they cannot be read.
     pub grants: Option<Vec<Grant>>,
@@ -94,6 +95,18 @@ impl ClusterFacts {
     /// The replicas that a move adds to a partition.
     pub(crate) fn added(&self, topic: &Topic, partition: &Partition) -> &[i32] {
         self.adding.get(&(topic.name.clone(), partition.index)).map_or(&[], Vec::as_slice)
+    }
+
+    /// How many in-sync replicas `acks=all` needs: `min.insync.replicas`, or the number of replicas if that is lower.
+    ///
+    /// Until a move is complete, a Flowstone leader does not count the replicas that it adds. Apache Kafka does. A move whose
+    /// replicas are all in sync is about to complete.
+    pub(crate) fn min_in_sync(&self, topic: &Topic, partition: &Partition) -> usize {
+        let set = topic.settings.get("min.insync.replicas").and_then(|text| text.parse().ok());
+        let is_flowstone = self.version(partition.leader).is_some_and(|it| it != APACHE_KAFKA);
+        let is_copying = partition.isr.len() < partition.replicas.len();
+        let added = if is_flowstone && is_copying { self.added(topic, partition) } else { &[] };
+        set.unwrap_or(1).min(partition.replicas.iter().filter(|id| !added.contains(id)).count())
     }
 
     /// Whether a replica is out of sync that no move adds.

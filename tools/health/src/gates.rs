@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use flowstone_client::Partition;
 
-use crate::cluster::{DAMAGED_SEGMENTS, availability, min_in_sync, partitions};
+use crate::cluster::{DAMAGED_SEGMENTS, availability, partitions};
 use crate::facts::{ClusterFacts, Topic, Voter, host_of, log_directories_of};
 use crate::finding::{Finding, State, judge};
 use crate::quorum::SILENCE_MS_MAX;
@@ -54,7 +54,7 @@ pub fn can_stop(
     };
     let offline = partitions(cluster, |topic, partition| left(topic, partition) == Some(0));
     let refusing = partitions(cluster, |topic: &Topic, partition| {
-        let needed = min_in_sync(topic, partition.replicas.len());
+        let needed = cluster.min_in_sync(topic, partition);
         left(topic, partition).is_some_and(|left| (1..needed).contains(&left))
     });
     let unless = if allows_unavoidable { ", unless it has too few replicas" } else { "" };

@@ -7,6 +7,9 @@ use flowstone_config::{MirrorState, Value};
 use crate::facts::{Broker, ClusterFacts};
 use crate::finding::{Finding, State, some_of};
 
+/// The version of a node that is not Flowstone.
+pub const APACHE_KAFKA: &str = "Apache Kafka";
+
 impl ClusterFacts {
     /// The version of a node, where it is known.
     pub fn version(&self, id: i32) -> Option<&str> {
@@ -48,7 +51,7 @@ pub fn check(cluster: &ClusterFacts, unfinished: State) -> impl Iterator<Item = 
 
 /// The controller refuses a new mirror topic beside a broker of Apache Kafka, but such a broker can join later.
 pub fn mirror_topics(cluster: &ClusterFacts) -> Option<Finding> {
-    let is_of_kafka = |id: &&i32| cluster.version(**id) == Some("Apache Kafka");
+    let is_of_kafka = |id: &&i32| cluster.version(**id) == Some(APACHE_KAFKA);
     let found = cluster.topics.iter().filter_map(|topic| {
         let state = MirrorState::parse(topic.settings.get(MirrorState::KEY)?.trim())?;
         let broker = topic.partitions.iter().flat_map(|it| &it.replicas).find(is_of_kafka)?;

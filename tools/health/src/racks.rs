@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use flowstone_metadata::floor::leaves_one_rack;
 
-use crate::cluster::{min_in_sync, partitions};
+use crate::cluster::partitions;
 use crate::facts::ClusterFacts;
 use crate::finding::{Finding, State, judge};
 
@@ -35,9 +35,7 @@ pub fn check(cluster: &ClusterFacts) -> Vec<Finding> {
         let stopping = partitions(cluster, |topic, it| {
             let left_without =
                 |lost: &i32| it.replicas.iter().filter(|id| rack(id) != rack(lost)).count();
-            it.replicas
-                .iter()
-                .any(|lost| left_without(lost) < min_in_sync(topic, it.replicas.len()))
+            it.replicas.iter().any(|lost| left_without(lost) < cluster.min_in_sync(topic, it))
         });
         checks.push((
             "loss of a rack",

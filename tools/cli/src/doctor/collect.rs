@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use flowstone_config::{Config, File, Source};
-use flowstone_health::quorum::Description;
+use flowstone_health::quorum::{Description, SILENCE_MS_MAX};
 use flowstone_health::{GROUPS_CHECK, log_directories_of};
 use flowstone_types::AclPermission;
 use flowstone_wire::messages::{DescribeClusterRequest, DescribeLogDirsRequest};
@@ -21,7 +21,7 @@ use super::{
     Quorum, Service, Setting, Target, Topic, certificates, secrets, target,
 };
 use crate::BOOTSTRAP;
-use crate::client::{Cluster, Security};
+use crate::client::{Cluster, Partition, Security};
 use crate::commands::configs::{self, ResourceKind};
 use crate::commands::format::examine;
 use crate::commands::partitions::moves::in_progress;
@@ -202,7 +202,7 @@ fn parse_service(text: &str) -> Option<Service> {
     })
 }
 
-/// The brokers, their log directories, the quorum and the topics. Fails only if the brokers cannot be listed.
+/// The brokers, their log directories, the quorum, the topics and their moves. Fails only if the brokers cannot be listed.
 pub fn ask_availability(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
     availability(cluster, commands::quorum::describe_settled)
 }
@@ -242,6 +242,7 @@ fn availability(cluster: &mut Cluster, describe: Describe) -> Result<ClusterFact
             note("quorum", &failure);
         }
     }
+    add_moves(cluster, &mut facts);
     for topic in cluster.topics().values() {
         facts.topics.push(Topic {
             name: topic.name.clone(),
@@ -285,7 +286,7 @@ pub fn ask_quorum(controller: &mut Cluster) -> Result<ClusterFacts, Failure> {
     })
 }
 
-/// What [`ask_availability`] gives, and the brokers' configs, the ACLs, the moves and the groups.
+/// What [`ask_availability`] gives, and the brokers' configs, the ACLs and the groups.
 pub fn ask(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
     // The diagnosis allows a voter a long silence, so it need not wait for the next fetch of each.
     let mut facts = availability(cluster, commands::quorum::describe)?;
@@ -312,7 +313,6 @@ pub fn ask(cluster: &mut Cluster) -> Result<ClusterFacts, Failure> {
         }
     }
     facts.unanswered = unanswered;
-    add_moves(cluster, &mut facts);
     add_groups(cluster, &mut facts);
     Ok(facts)
 }
@@ -398,15 +398,20 @@ fn disks(cluster: &mut Cluster, broker: i32) -> Result<(Vec<Disk>, Symptoms), Fa
     Ok((Disk::all_of(broker, &response), Symptoms::of(&response).unwrap_or_default()))
 }
 
-/// Asks only if nothing else explains the replicas that are not in sync. The request would wait for a lost controller.
+/// Asks only if a replica is out of sync, and the active controller has just answered. The request would wait for a lost one.
 fn add_moves(cluster: &mut Cluster, facts: &mut ClusterFacts) {
-    let mut partitions = facts.topics.iter().flat_map(|topic| &topic.partitions);
-    if partitions.any(|it| it.isr.len() < it.replicas.len())
-        && facts.brokers.iter().all(Broker::serves)
-        && facts.quorum.as_ref().is_some_and(|quorum| quorum.leader >= 0)
+    let works = |quorum: &Quorum| {
+        quorum.voters.iter().any(|it| it.id == quorum.leader && it.silent_ms <= SILENCE_MS_MAX)
+    };
+    let lags = |it: &Partition| it.isr.len() < it.replicas.len();
+    if cluster.topics().values().flat_map(|topic| &topic.partitions).any(lags)
+        && facts.quorum.as_ref().is_some_and(works)
+        && let Ok(moves) = in_progress(cluster)
     {
-        let moves = in_progress(cluster).unwrap_or_default().into_iter();
-        facts.adding = moves.map(|(place, change)| (place, change.added().collect())).collect();
+        let added = moves.into_iter().map(|(place, change)| (place, change.added().collect()));
+        facts.adding = added.collect();
+        // A move may have ended since the topics were read. After a failure, the earlier topics stay.
+        let _ = cluster.refresh(None);
     }
 }
 

@@ -348,6 +348,27 @@ fn the_new_replica_of_a_move_is_no_slow_broker() {
 }
 
 #[test]
+fn each_stage_of_a_move_is_as_writable_as_its_leader_makes_it() {
+    use flowstone_wire::nodes::Node;
+    // Brokers 2 and 3 are added to broker 1, and min.insync.replicas is 2.
+    let moving = |isr: &[i32], software: &str| {
+        let mut facts = healthy();
+        let cluster = cluster(&mut facts);
+        cluster.topics[0].partitions[0].isr = isr.to_vec();
+        cluster.adding.insert(("orders".to_owned(), 0), vec![2, 3]);
+        let node = Node { id: 1, software: software.to_owned(), ..Node::default() };
+        cluster.nodes.insert(1, node);
+        let failed = |all| problems(all).iter().map(|it| it.check).collect::<Vec<_>>().join(" ");
+        [failed(health(cluster)), failed(can_stop(cluster, &[2], false).unwrap())]
+    };
+    assert_eq!(moving(&[1], "0.6.0"), ["moves", ""]);
+    assert_eq!(moving(&[1, 2], "0.6.0"), ["moves", ""]);
+    assert_eq!(moving(&[1, 2, 3], "0.6.0"), ["", ""]);
+    assert_eq!(moving(&[1], "Apache Kafka"), ["writable moves", ""]);
+    assert_eq!(moving(&[1, 2], "Apache Kafka"), ["moves", "writable"]);
+}
+
+#[test]
 fn a_silent_broker_that_is_back_is_said_to_be_in_sync() {
     use flowstone_wire::symptoms::{Kind, Symptom};
     let mut facts = healthy();

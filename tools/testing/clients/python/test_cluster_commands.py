@@ -149,6 +149,42 @@ def test_a_move_is_listed_and_cancelled_and_its_throttle_is_removed(start, tmp_p
         until(lambda: flowstone.changes("partitions unthrottle orders --dry-run") == [], HANG_SECONDS)
 
 
+def test_the_checks_agree_with_the_producers_at_each_stage_of_a_move(start):
+    hosts, flowstone = start(["controller", "broker", "broker", "broker"])
+    flowstone("topics create orders --replica-assignment 4 --config min.insync.replicas=2")
+    throttles = "leader.replication.throttled.replicas=* follower.replication.throttled.replicas=*"
+    flowstone(f"configs set --topic orders {throttles}")
+    flowstone("configs set --broker 4 leader.replication.throttled.rate=1")
+    assert flowstone.run("produce orders", ("x" * 500_000 + "\n") * 60).returncode == 0
+
+    def stage(isr):
+        """The checks of `cluster health` that fail. Producers go on, and no check denies that."""
+        until(lambda: sorted(column(flowstone, "orders", "isr")[0]) == isr, HANG_SECONDS)
+        assert flowstone.run("produce orders", "a\n").returncode == 0
+        health, doctor = (failed(json.loads(flowstone.run(f"{line} --json").stdout)) for line in ("cluster health", "doctor"))
+        assert "writable" not in health | doctor
+        return health
+
+    flowstone("partitions move orders --replicas 4,2,3")
+    assert stage([4]) == {"moves"}
+    hosts[2].stop()
+    until(lambda: any(row["fenced"] for row in flowstone("cluster brokers")), HANG_SECONDS)
+    assert stage([4]) == {"brokers", "moves"}
+    flowstone("configs delete --broker 4 leader.replication.throttled.rate")
+    assert stage([3, 4]) == {"brokers", "moves"}
+    flowstone("cluster can-stop 3")
+    hosts[3].stop()
+    assert stage([4]) <= {"brokers", "addresses", "moves"}
+    for node in (2, 3):
+        hosts[node].start()
+    flowstone("cluster health --wait")
+    assert stage([2, 3, 4]) == set()
+
+    for node in (2, 3):
+        hosts[node].stop()
+    until(lambda: "writable" in failed(flowstone("cluster health", status=1)), HANG_SECONDS)
+
+
 def test_one_fault_does_not_hide_the_rest(start):
     hosts, flowstone = start(["controller", "broker", "broker"], {"offsets.topic.replication.factor": "2", "broker.session.timeout.ms": "600000"})
     flowstone("topics create orders --replica-assignment 2,3")
