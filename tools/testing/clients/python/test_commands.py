@@ -329,6 +329,8 @@ def test_a_cordoned_directory_gets_no_replica_and_the_log_filter_changes(new_bro
     assert sorted(path.name for path in two.glob("orders-?")) == ["orders-0", "orders-1"]
     plan.write_text(plan.read_text().replace(str(two), "/elsewhere"))
     assert "broker 1 has no log directory /elsewhere" in flowstone.fails(f"partitions move --plan {plan}", 2)
+    plan.write_text(plan.read_text().replace("log_dirs", "log_dir"))
+    assert '"log_dir" is unknown' in flowstone.fails(f"partitions move --plan {plan}", 2)
 
 
 @pytest.mark.skipif(brokers.chosen() is brokers.Kafka, reason="Apache Kafka does not record the users of topics")

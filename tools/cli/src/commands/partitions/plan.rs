@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::Place;
 use crate::client::Partition;
@@ -106,6 +106,10 @@ pub fn parse(bytes: &[u8]) -> Result<Planned, String> {
         let found: String = line[from..].chars().take(20).collect();
         format!("this is not JSON: {error}, at {found:?}")
     })?;
+    check_keys(&document, &["version", "partitions"])?;
+    if document.get("version").is_some_and(|version| *version != 1) {
+        return Err("\"version\" must be 1, without quotes".to_owned());
+    }
     let number = |value: &Value| i32::try_from(value.as_i64()?).ok();
     let read = |entry: &Value| {
         let topic = entry["topic"].as_str().ok_or("\"topic\" must be a name in quotes")?;
@@ -130,8 +134,10 @@ pub fn parse(bytes: &[u8]) -> Result<Planned, String> {
     };
     let mut plan = Planned::default();
     for (at, entry) in document["partitions"].as_array().ok_or(EXPECTED)?.iter().enumerate() {
-        let (place, replicas, dirs) =
-            read(entry).map_err(|why| format!("entry {}, {entry}: {why}", at + 1))?;
+        let in_entry = |why: &str| format!("entry {}, {entry}: {why}", at + 1);
+        check_keys(entry, &["topic", "partition", "replicas", "log_dirs"])
+            .map_err(|why| in_entry(&why))?;
+        let (place, replicas, dirs) = read(entry).map_err(in_entry)?;
         for (broker, dir) in dirs {
             plan.dirs.entry(broker).or_default().entry(dir).or_default().insert(place.clone());
         }
@@ -140,6 +146,14 @@ pub fn parse(bytes: &[u8]) -> Result<Planned, String> {
         }
     }
     Ok(plan)
+}
+
+/// Refuses any other key of an object. With a misspelt `log_dirs`, for example, the move would seem to have followed the plan.
+fn check_keys(object: &Value, known: &[&str]) -> Result<(), String> {
+    let mut keys = object.as_object().into_iter().flat_map(Map::keys);
+    keys.find(|key| !known.contains(&key.as_str())).map_or(Ok(()), |key| {
+        Err(format!("{key:?} is unknown. Correct or remove it. The keys are: {}", known.join(", ")))
+    })
 }
 
 /// The JSON between the two sentences that `--execute` prints around the rollback plan.
@@ -240,6 +254,10 @@ mod tests {
             (plan.replace('4', "\"4\""), "entry 1, {"),
             (plan.replace("\"t\"", "\u{201c}t\u{201d}"), "at \"\u{201c}t"),
             (plan.replace("[4]", r#"[4],"log_dirs":"/d""#), "must be a list of paths"),
+            (plan.replace("[4]", r#"[4],"log_dir":["/d"]"#), "}: \"log_dir\" is unknown"),
+            (plan.replace("replicas", "Replicas"), "\"Replicas\" is unknown"),
+            (plan.replace("}]", r#"}],"throttle":1"#), "\"throttle\" is unknown"),
+            (plan.replace("}]", r#"}],"version":2"#), "\"version\" must be 1"),
             (String::new(), "not JSON"),
         ] {
             let why = parse(text.as_bytes()).unwrap_err();
