@@ -217,6 +217,32 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
+    /// Whether the reader is a type without further keywords, and each value of the writer's `const` or `enum` has that type.
+    ///
+    /// Confluent's registry calls this a changed type, although the reader accepts all old records.
+    pub(super) fn has_type(&mut self, writer: Shape<'a>, reader: Shape<'a>) -> Compared<bool> {
+        let kind = match reader.class {
+            Class::Null => Kind::Null,
+            Class::Boolean => Kind::Boolean,
+            Class::Integer | Class::Number => Kind::Number,
+            Class::String => Kind::String,
+            _ => return Ok(false),
+        };
+        let limits = reader.class.keywords(reader.of.draft());
+        if limits.iter().any(|it| reader.of.keyword(it).is_some()) {
+            return Ok(false);
+        }
+        let values: Vec<_> = match writer.class {
+            Class::Const => writer.of.keyword("const").into_iter().collect(),
+            _ => writer.of.keyword("enum").into_iter().flat_map(Value::elements).collect(),
+        };
+        self.pay(values.len())?;
+        let fits = |it: &Value<'_>| {
+            it.kind() == kind && (reader.class != Class::Integer || it.is_plain_integer())
+        };
+        Ok(values.iter().all(fits))
+    }
+
     fn objects(&mut self, old: Subschema<'a>, new: Subschema<'a>) -> Compared {
         let was_required = self.names(old.keyword("required"))?;
         let required = self.names(new.keyword("required"))?;

@@ -1,4 +1,4 @@
-//! Compatibility, with the verdicts and the names of Confluent's registry in its strict policy.
+//! Compatibility, with the verdicts and the names of Confluent's registry in its strict policy. `has_type` is the exception.
 //!
 //! Each pair of subschemas counts as compatible until its comparison finds a difference. The pairs that relied on it are then
 //! compared again. So recursive schemas end, and no depth of references needs stack. `shape` sorts subschemas into classes,
@@ -207,6 +207,7 @@ impl<'a> Comparison<'a> {
                 self.numbers(writer, reader)
             }
             (Class::Enum | Class::Const, Class::Enum | Class::Const) => self.values(writer, reader),
+            (Class::Enum | Class::Const, _) if self.has_type(writer, reader)? => Ok(()),
             (class, other) if class == other => self.keywords(class, writer.of, reader.of),
             (Class::False, _) | (_, Class::Empty) => Ok(()),
             _ if writer.is_connect_bytes() && reader.is_connect_bytes() => Ok(()),

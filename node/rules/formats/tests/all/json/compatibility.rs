@@ -19,6 +19,12 @@ false | {'type':'null'} | - | TYPE_CHANGED #/
 {'type':'string','enum':['a']} | {'type':'string','enum':['a','b']} | - | COMBINED_TYPE_SUBSCHEMAS_CHANGED #/
 {'const':'open'} | {'enum':['open','closed']} | - | ENUM_ARRAY_NARROWED #/enum
 {'const':null} | {'enum':[null]} | - | -
+{'const':'open'} | {'type':'string'} | - | TYPE_CHANGED #/
+{'enum':['a',null]} | {'type':'string'} | TYPE_CHANGED #/ | TYPE_CHANGED #/
+{'enum':['a','b']} | {'type':['null','string']} | - | TYPE_CHANGED #/
+{'const':'open'} | {'type':'string','maxLength':3} | TYPE_CHANGED #/ | TYPE_CHANGED #/
+{'enum':[1,2]} | {'type':'integer'} | - | TYPE_CHANGED #/
+{'enum':[1,2.5]} | {'type':'integer'} | TYPE_CHANGED #/ | TYPE_CHANGED #/
 {'const':1} | {'enum':[2,3]} | ENUM_ARRAY_CHANGED #/enum | ENUM_ARRAY_CHANGED #/enum
 {'type':'string','const':'a'} | {'type':'string','enum':['a','b']} | - | COMBINED_TYPE_SUBSCHEMAS_CHANGED #/
 {'type':'string','enum':['a']} | {'type':'string'} | - | TYPE_CHANGED #/
