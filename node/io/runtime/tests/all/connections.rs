@@ -196,15 +196,19 @@ fn a_receive_tells_whether_it_left_bytes() {
 #[test]
 fn a_connection_tells_what_it_did_lately() {
     const PAUSE: Duration = Duration::from_millis(500);
-    /// The kernel notes the times of a connection by its ticks, 10 ms apart at most.
-    const TICK: Duration = Duration::from_millis(10);
     on_one_shard(|| async {
         let (client, server) = pair().await;
-        sleep(PAUSE + TICK).await;
+        sleep(PAUSE).await;
+        // The kernel counts these times in its ticks, which fall behind the clock while a virtual CPU waits for its host.
+        let until = soon();
+        while server.traffic().sent < PAUSE {
+            assert!(now() < until);
+            sleep(Duration::from_millis(1)).await;
+        }
         client.send(vec![Bytes::from_static(b"x")]).await.unwrap();
         receive(&server, 1).await;
         let traffic = server.traffic();
-        assert!(traffic.received < PAUSE && traffic.sent >= PAUSE, "{traffic:?}");
+        assert!(traffic.received + PAUSE <= traffic.sent, "{traffic:?}");
         assert!(!traffic.peer_closed);
         drop(client);
         let until = soon();
