@@ -19,10 +19,11 @@ import fleets
 import keyed
 import omb
 import page
+import paired
 import report
 import resume
 import scores
-from brokers import SIDES, Kept, as_packaged, running
+from brokers import SIDES, as_packaged, running
 from clients import ClientFailed, Feeder
 from connection import HostLost
 from description import described
@@ -45,7 +46,7 @@ class Bench:
         self.warm_windows_max = 14  # A broker that has not settled after 20 s goes on as it is, and its row says so.
         self.compile_seconds_max = 0 if options.quick else 120  # A JVM whose compilers are busy gets so long.
         self.feeder = Feeder(0 if options.hosts or options.cluster else options.feed_mib << 20)
-        self.kept = Kept()  # The broker of the wide rows.
+        self.kept = paired.Kept()  # The brokers of the wide rows.
         self.began = time.monotonic()
         self.title = ""
         self.round = 0
@@ -82,37 +83,58 @@ class Bench:
 def one(bench, row, side, results):
     """One round of a row on one side; repeated where it was spoiled."""
     for attempt in range(bench.spoiled_max + 1):
-        bench.title = title = f"{row.name}, {side.title}, round {results.rounds_of(row, side) + 1} of {min(bench.rounds, row.rounds_max)}"
+        bench.title = title_of(bench, row, side, results)
         bench.progress("begins")
         try:
             found = sample_of(bench, row, side)
         except HostLost:
             raise
         except Exception as failure:  # Whatever it was: the other rows are still to come, and the table says what failed.
-            bench.kept.close()
-            results.failed(row, side, failure)
-            bench.say(f"{title}: FAILED: {results.failures[-1]['failure']}")
+            note_failure(bench, row, side, results, failure)
             return
         if failure := found.pop("failure", None):  # Of a later part. The page has the earlier ones.
-            results.failed(row, side, failure)
-            bench.say(f"{title}: FAILED: {results.failures[-1]['failure']}")
-        found["is_kept"] = not found["is_spoiled"] or attempt == bench.spoiled_max
-        found["resident_mib"] = found["resident"] / 2**20 if "resident" in found else None
-        results.add(row, side, found)
-        bench.say(f"{title}: {report.short(row, found)}")
-        if found["is_kept"]:
+            note_failure(bench, row, side, results, failure)
+        if note(bench, row, side, results, found, attempt):
             return
 
 
-def in_turn(number, things):
-    """Every other round the other way, so that a drift of the machine favours nobody."""
-    return things if number % 2 == 0 else list(reversed(things))
+def together(bench, row, sides, results):
+    """All rounds of a paired row on all its sides. A spoiled round is repeated for all of them."""
+    bench.title = row.name
+    try:
+        with paired.prepared(bench, row, sides) as measure:
+            for _ in range(min(bench.rounds, row.rounds_max)):
+                for attempt in range(bench.spoiled_max + 1):
+                    if all([note(bench, row, side, results, found, attempt) for side, found in zip(sides, measure(), strict=True)]):
+                        break
+    except paired.SideFailed as failed:
+        note_failure(bench, row, failed.side, results, failed.__cause__)
+        bench.kept.remove(failed.side)
+    except Exception as failure:  # Of no side in particular.
+        note_failure(bench, row, sides[0], results, failure)
+        bench.kept.close()
+
+
+def title_of(bench, row, side, results):
+    return f"{row.name}, {side.title}, round {results.rounds_of(row, side) + 1} of {min(bench.rounds, row.rounds_max)}"
+
+
+def note(bench, row, side, results, found, attempt):
+    """Adds a sample. Returns whether it counts."""
+    found["is_kept"] = not found["is_spoiled"] or attempt == bench.spoiled_max
+    found["resident_mib"] = found["resident"] / 2**20 if "resident" in found else None
+    bench.say(f"{title_of(bench, row, side, results)}: {report.short(row, found)}")
+    results.add(row, side, found)
+    return found["is_kept"]
+
+
+def note_failure(bench, row, side, results, failure):
+    results.failed(row, side, failure)
+    bench.say(f"{title_of(bench, row, side, results)}: FAILED: {results.failures[-1]['failure']}")
 
 
 def sample_of(bench, row, side):
-    """Runs a row on a fresh broker, or on that of the wide row before. A row without a load starts its brokers itself."""
-    if row.shares_broker:
-        return row.run(bench, row, side, bench.kept.of(row.new, as_packaged(side.kind)), f"{row.name}-{time.monotonic_ns()}")
+    """Runs a row on a fresh broker. A row without a load starts its brokers itself."""
     bench.kept.close()
     if not row.load:
         return row.run(bench, row, side)
@@ -127,26 +149,26 @@ def rows_of(options):
     return [one for row in chosen for one in (row.run.for_each_count(row, options) if isinstance(row.run, keyed.Search) else [row])]
 
 
-def save(results, folder):
+def save(results, rows, folder):
     """Writes what there is so far. Returns the page's path, if a row is on it."""
     document = results.document()
     folder.mkdir(parents=True, exist_ok=True)
     (folder / "results.json").write_text(json.dumps(document, indent=1))
+    (folder / "table.txt").write_text(results.machine["line"] + "\n" + report.table(results, rows))
+    (folder / "table.md").write_text(report.markdown(results, rows))
     if not scores.results_of([document]):
         return None
     (folder / "report.html").write_text(page.render([document]), encoding="utf-8")
     return folder / "report.html"
 
 
+def sides_of(options, row):
+    return [SIDES[name] for name in row.sides if name in options.brokers]
+
+
 def turns_of(options, rows):
     """Each row with each of its sides and the number of the round, in the order of the run."""
-    sides = {row.name: [SIDES[name] for name in row.sides if name in options.brokers] for row in rows}
-    alone = [row for row in rows if not row.shares_broker]
-    turns = [(row, side, number) for row in alone for number in range(min(options.rounds, row.rounds_max)) for side in in_turn(number, sides[row.name])]
-    for number in range(options.rounds):
-        for side in in_turn(number, list(SIDES.values())):
-            turns += [(row, side, number) for row in rows if row.shares_broker and side in sides[row.name]]
-    return turns
+    return [(row, side, number) for row in rows for number in range(min(options.rounds, row.rounds_max)) for side in paired.in_turn(number, sides_of(options, row))]
 
 
 def check_machine(options, daemons):
@@ -178,19 +200,25 @@ def open_hosts(bench, turns, results, stack):
     results.of_hosts = {"hosts": agenda.hosts_of(bench.fleet), "command": agenda.command()}
 
 
-def run(bench, turns, results):
-    """Returns the exit status, or None after ctrl-C."""
-    searches = [turn for turn in turns if isinstance(turn[0].run, keyed.Search)]
+def run(bench, rows, results):
+    """Returns the exit status, or None after ctrl-C. The results are saved after each step."""
+    options, folder = bench.options, bench.parts.folder
+    searches = turns_of(options, [row for row in rows if isinstance(row.run, keyed.Search)])
     try:
         with contextlib.ExitStack() as stack:
             stack.callback(bench.kept.close)
             if searches:
                 open_hosts(bench, searches, results, stack)
-            for turn in turns:
-                row, side, bench.round = turn
-                one(bench, row, side, results)
-                if turn in searches and turn is not turns[-1] and (written := save(results, bench.parts.folder)):
-                    bench.say(f"The page so far: {written}")
+            for row in rows:
+                if row.is_paired and (sides := sides_of(options, row)):
+                    together(bench, row, sides, results)
+                    save(results, rows, folder)
+                    continue
+                for turn in turns_of(options, [row]):
+                    _, side, bench.round = turn
+                    one(bench, row, side, results)
+                    if (written := save(results, rows, folder)) and turn in searches[:-1]:
+                        bench.say(f"The page so far: {written}")
     except KeyboardInterrupt:
         bench.say("interrupted: what there is so far follows")
         return None
@@ -238,15 +266,12 @@ def main():
     if results.machine["congestion_control"].startswith("bbr") and not options.cluster and not options.hosts:
         bench.say("Flowstone avoids BBR for local clients and Kafka does not, which favours Flowstone. benches/README.md says how to compare without BBR.")
     try:
-        status = run(bench, turns_of(options, rows), results)
+        status = run(bench, rows, results)
     finally:
         bench.feeder.close()
-    written = save(results, folder)
-    table = report.table(results, rows)
-    (folder / "table.txt").write_text(results.machine["line"] + "\n" + table)
-    (folder / "table.md").write_text(report.markdown(results, rows))
+    written = save(results, rows, folder)
     if not options.hosts or results.failures:
-        print(table, end="")
+        print(report.table(results, rows), end="")
     print(f"\nEvery sample: {folder}/results.json; the table: table.txt, and table.md for the docs")
     if written:
         print(f"The page: {written}")

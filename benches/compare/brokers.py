@@ -9,6 +9,7 @@ from pathlib import Path
 
 import measure
 from harness import broker as harness
+from harness.cgroups import MemoryCgroup
 from harness.places import KAFKA_4_4_LIBS
 from places import BROKER_CPU, CPUS, DATA, FLOWSTONED, on_cpus
 
@@ -34,6 +35,8 @@ class Kind:
     settings: dict = field(default_factory=dict)
     pinned: tuple = ()  # The CPUs, if they are not the first ones.
     daemon: Path = FLOWSTONED
+    folder: Path = DATA
+    limit_bytes: int | None = None  # Of its memory and its page cache together.
 
     @property
     def cpu_list(self):
@@ -141,45 +144,32 @@ def as_packaged(kind):
     return replace(kind, settings=kind.settings | PRETOUCH) if kind.name == "flowstone" else kind
 
 
+def clear(kind):
+    shutil.rmtree(kind.folder, ignore_errors=True)
+
+
 def new(kind):
     """A broker of this kind on an empty folder, not started."""
-    shutil.rmtree(DATA, ignore_errors=True)
-    return (Flowstone if kind.name == "flowstone" else Kafka)(kind, DATA)
+    clear(kind)
+    return (Flowstone if kind.name == "flowstone" else Kafka)(kind, kind.folder)
 
 
 def remove(broker):
     """Ends it at once and deletes what it wrote."""
     if broker.alive():
         broker.kill()
-    shutil.rmtree(DATA, ignore_errors=True)
+    clear(broker.kind)
     subprocess.run(["sync"], check=True)
 
 
 @contextlib.contextmanager
 def running(broker):
     """Starts it, and removes it afterwards."""
-    try:
+    with contextlib.ExitStack() as stack:
+        if broker.kind.limit_bytes:
+            cgroup = stack.enter_context(contextlib.closing(MemoryCgroup(broker.folder.name, broker.kind.limit_bytes)))
+            command = cgroup.inside(broker.command())
+            broker.command = lambda: command
+        stack.callback(remove, broker)
         broker.start()
         yield broker
-    finally:
-        remove(broker)
-
-
-class Kept:
-    """One running broker that several rows use in turn, so that a JVM warms up only once."""
-
-    def __init__(self):
-        self.stack = contextlib.ExitStack()
-        self.key = self.broker = None
-
-    def of(self, new_broker, kind):
-        """The broker of the last call if it is of the same making, and otherwise a new one."""
-        if self.key != (new_broker, kind):
-            self.close()
-            self.broker = self.stack.enter_context(running(new_broker(kind)))
-            self.key = new_broker, kind
-        return self.broker
-
-    def close(self):
-        self.key = self.broker = None
-        self.stack.close()

@@ -163,12 +163,12 @@ VALUE_BYTES = 1000
 
 
 def fill(broker, topic, enough, key="bytes", **options):
-    """Writes until so many bytes (or records, by `key`) are acknowledged."""
+    """Writes until so many bytes (or records, by `key`) are acknowledged. Returns the counts."""
     filler = Blast("produce", broker, topic=topic, connections=4, **options)
     try:
         while filler.ask()[key] < enough:
             time.sleep(LOOK_SECONDS)
-        filler.stop()
+        return filler.stop()
     finally:
         filler.close()
 

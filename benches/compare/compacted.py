@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import brokers
+import jit
 import measure
 from brokers import Side
 from clients import ClientFailed, blast
@@ -98,9 +99,11 @@ def cost(bench: Any, side: Side, log: Log) -> dict[str, Any]:  # noqa: ANN401
         gb = sum(segment.stat().st_size for segment in log.segments(broker)[:-1]) / 1e9
         Path(f"/proc/{broker.pids[0]}/clear_refs").write_text("5")  # The peak of the resident memory begins anew.
         resident, before = measure.resident(broker.pids)[0], measure.look(broker.pids, bench.feeder.pids, DATA)
+        watch = jit.Stopwatch(broker.pids)
         log.compact(broker)
+        cpu = watch.read()
         spent = measure.between(before, measure.look(broker.pids, bench.feeder.pids, DATA))
         more_mib = (measure.resident(broker.pids)[1] - resident) / 2**20
         log.check(broker)
-        figures = {"cpu_per_gb": spent["broker_cpu"] / gb, "box_per_gb": spent["box_cpu"] / gb, "mb_s": gb * 1e3 / spent["seconds"], "more_mib": more_mib}
-        return figures | {key: spent[key] for key in ("seconds", "load", "is_spoiled", "foreign_cpu")} | {"raw": spent}
+        figures = {"cpu_per_gb": cpu.work / gb, "box_per_gb": spent["box_cpu"] / gb, "mb_s": gb * 1e3 / spent["seconds"], "more_mib": more_mib}
+        return figures | cpu.figures() | {key: spent[key] for key in ("seconds", "load", "is_spoiled", "foreign_cpu")} | {"raw": spent}

@@ -40,13 +40,6 @@ class Transact(steady.Load):
         return [Blast("transact", broker, topic=topic, connections=self.producers)]
 
 
-def transactions(bench: object, row: object, side: Side, broker: Broker, topic: str) -> dict[str, Any]:
-    """A row of `Transact`, with its figures for one transaction."""
-    sample: dict[str, Any] = steady.run(bench, row, side, broker, topic)
-    cpu, seconds, committed = sample["raw"]["broker_cpu"], sample["raw"]["counts"]["seconds"], sample["raw"]["counts"]["records"]
-    return sample | {"us_per_transaction": cpu * 1e6 / committed, "transactions_s": committed / seconds, "transaction_ms": seconds * 1e3 / committed}
-
-
 class Members(steady.Load):
     """Consumer groups whose members each have a connection and a partition, and send a heartbeat and a commit every five seconds."""
 

@@ -1,9 +1,12 @@
 """Tells whether a JVM still compiles. Its compilers share the broker's core, so its cost can hold steady at twice the final one."""
 
+import os
 import time
 from collections import deque
+from dataclasses import dataclass
 
 import measure
+from places import CPUS
 
 BUSY_ABOVE_SHARE = 0.03  # Of the broker's CPU time.
 
@@ -33,3 +36,34 @@ class Compilers:
     def figures(self) -> dict[str, bool]:
         """What a sample says about them."""
         return {"is_compiling": self.are_busy()}
+
+
+@dataclass(frozen=True)
+class Times:
+    """CPU seconds of some processes: those of their compilers, and all others."""
+
+    compilers: float
+    work: float
+
+    def figures(self) -> dict[str, object]:
+        """What a sample says about the compilers, if its figures leave them out."""
+        return {"is_compiling": self.compilers > BUSY_ABOVE_SHARE * self.work, "compilers_percent": 100 * self.compilers / self.work}
+
+
+class Stopwatch:
+    """Measures from its creation."""
+
+    def __init__(self, pids: list[int]) -> None:
+        self.pids = pids
+        self.compilers = measure.scheduled(pids, measure.COMPILER_THREADS)
+        self.total = measure.exact_cpu_of(*pids)
+
+    def read(self) -> Times:
+        compilers = measure.scheduled_between(self.compilers, measure.scheduled(self.pids, measure.COMPILER_THREADS))
+        return Times(compilers, measure.exact_cpu_of(*self.pids) - self.total - compilers)
+
+
+def unpin(pids: list[int]) -> None:
+    """Lets the compilers use all CPUs. A broker that fills its own CPU would leave them little time."""
+    for thread in measure.scheduled(pids, measure.COMPILER_THREADS):
+        os.sched_setaffinity(int(thread), CPUS)

@@ -29,6 +29,16 @@ def cpu_of(*pids):
     return sum(int(ticks) for pid in pids for ticks in fields_of(pid)[11:13]) / TICK
 
 
+def exact_cpu_of(*pids: int) -> float:
+    """The same in nanoseconds and not in ticks, from the clock that clock_getcpuclockid(3) names."""
+    return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
+
+
+def cpu_of_ended_children() -> float:
+    times = os.times()
+    return times.children_user + times.children_system
+
+
 def scheduled(pids, names=""):
     """Nanosecond-exact seconds on a CPU of each living thread whose name begins so: for what uses too little to count in ticks."""
     seconds = {}

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import brokers
+import jit
 import measure
 from confluent_kafka import Consumer, Producer, TopicPartition  # type: ignore[import-not-found]
 from harness.mirror import Mirror, Node
@@ -121,17 +122,22 @@ def pid_of(mirror: Mirror) -> int:
     return mirror.process.pid
 
 
-def cost(both: Clusters, alias: str, mirror: Mirror, records: int) -> tuple[float, float, int]:
-    """CPU seconds for a GB, MB/s and peak memory of a started mirror. The first third is its warm-up. The mirror is then ended."""
-    copied, pid, marks = both.counter(alias), pid_of(mirror), []
-    for least in (records // 3, records):
-        until(lambda least=least: pid_of(mirror) and copied() >= least, PATIENCE_SECONDS, pause=0.02)
-        marks.append((copied(), measure.cpu_of(pid), time.monotonic()))
-    count, seconds, wall = (after - before for before, after in zip(*marks, strict=True))
+def cost(both: Clusters, alias: str, mirror: Mirror, records: int) -> Sample:
+    """The figures of a started mirror. The first third is its warm-up. The mirror is then ended."""
+    copied, pid = both.counter(alias), pid_of(mirror)
+
+    def reach(least: int) -> tuple[int, float]:
+        until(lambda: pid_of(mirror) and copied() >= least, PATIENCE_SECONDS, pause=0.02)
+        return copied(), time.monotonic()
+
+    first, began = reach(records // 3)
+    watch = jit.Stopwatch([pid])
+    last, ended = reach(records)
+    cpu, gb = watch.read(), (last - first) * VALUE_BYTES / 1e9
     peak = measure.resident([pid])[1]
     mirror.stop(signal.SIGKILL)
     both.target.cli(f"topics delete {alias}.{TOPIC} --yes")
-    return seconds / (count * VALUE_BYTES / 1e9), count * VALUE_BYTES / 1e6 / wall, peak
+    return cpu.figures() | {"cpu_per_gb": cpu.work / gb, "mb_s": gb * 1000 / (ended - began), "resident": peak}
 
 
 def start_mirror_maker(mirror: Mirror) -> None:
@@ -152,11 +158,11 @@ def cpu(bench: Untyped, _row: Untyped, side: brokers.Side) -> Sample:
             start_mirror_maker(mirror)
         else:
             mirror.start()
-        sample["cpu_per_gb"], sample["mb_s"], sample["resident"] = cost(both, "copy", mirror, records)
+        sample |= cost(both, "copy", mirror, records)
         if side.name != "kafka":
             mirror = both.mirror("exact", {"mode": "exact"})
             mirror.start()
-            sample["exact_cpu_per_gb"] = cost(both, "exact", mirror, records)[0]
+            sample["exact_cpu_per_gb"] = cost(both, "exact", mirror, records)["cpu_per_gb"]
     return sample
 
 
@@ -168,7 +174,8 @@ def rules(_bench: Untyped, _row: Untyped, _side: brokers.Side) -> Sample:
         for name in RULES:
             mirror = both.mirror_with_rule(name)
             mirror.start()
-            sample[f"{name}_cpu_per_gb"], sample["mb_s"], sample["resident"] = cost(both, name, mirror, records)
+            sample |= cost(both, name, mirror, records)
+            sample[f"{name}_cpu_per_gb"] = sample.pop("cpu_per_gb")
     return sample
 
 

@@ -143,6 +143,7 @@ def usual_rows(options: argparse.Namespace) -> list[str]:
     if options.hosts or options.cores or options.drives:
         return ["keyed"]
     needs = {"omb-": omb.CHECKOUT, "tiered-": aiven.CHECKOUT, "drive-": not drives.missing(), "fetch-remote": os.geteuid() == 0}
+    needs["wide-behind"] = "wide-behind" in WIDE
     return QUICK_ROWS if options.quick else [row.name for row in ROWS if all(is_there for name, is_there in needs.items() if row.name.startswith(name))]
 
 

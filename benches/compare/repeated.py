@@ -1,70 +1,42 @@
-"""Loads that repeat one step on one connection, such as a request of a fixed size. They run on a thread of this process."""
+"""Loads that repeat one step, such as a request of a fixed size. They run in this process."""
 
-import os
-import threading
 import time
-from collections.abc import Callable
-from concurrent.futures import Future
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
 
-import steady
+from clients import Refused
 from harness.broker import Broker
 from harness.wire import Connection
-from places import CLIENT_CPU
+from paired import Counts, Driver, Load
 
 # Does the work once, and checks the answer. Returns the bytes of the records that it has moved.
 Step = Callable[[], int]
+Connect = Callable[[], Connection]
 
 
-class Repeater:
-    """Repeats a step, and tells its counts as `flowstone-blast` does. A step counts as one request."""
-
-    pid = None
-
-    def __init__(self, step: Step, resources: ExitStack) -> None:
-        self.resources = resources
-        self.steps = 0
-        self.bytes = 0
-        self.began = time.monotonic()
-        self.is_stopping = threading.Event()
-        self.outcome: Future[None] = Future()
-        threading.Thread(target=self.repeat, args=(step,), daemon=True).start()
-
-    def repeat(self, step: Step) -> None:
-        os.sched_setaffinity(0, [CLIENT_CPU])
-        try:
-            while not self.is_stopping.is_set():
-                self.bytes += step()
-                self.steps += 1
-        except Exception as failure:  # noqa: BLE001 (the next call of `ask` raises it)
-            self.outcome.set_exception(failure)
-        else:
-            self.outcome.set_result(None)
-
-    def ask(self) -> dict[str, object]:
-        if self.outcome.done():
-            self.outcome.result()
-        return {"seconds": time.monotonic() - self.began, "requests": self.steps, "records": 0, "bytes": self.bytes, "latency_us": {}}
-
-    def stop(self) -> dict[str, object]:
-        self.is_stopping.set()
-        self.outcome.result()
-        return self.ask()
-
-    def close(self) -> None:
-        self.is_stopping.set()
-        self.resources.close()
-
-
-class Repeated(steady.Load):
+class Repeated(Load):
     """A subclass prepares its step."""
 
-    partitions = 1
-
-    def step(self, connect: Callable[[], Connection], broker: Broker, topic: str) -> Step:
+    def step(self, connect: Connect, broker: Broker, topic: str) -> Step:
         raise NotImplementedError
 
-    def start(self, broker: Broker, topic: str) -> list[Repeater]:
-        with ExitStack() as resources:
-            step = self.step(lambda: resources.enter_context(Connection(broker.port)), broker, topic)
-            return [Repeater(step, resources.pop_all())]
+    @contextmanager
+    def driver(self, broker: Broker, topic: str) -> Iterator[Driver]:
+        with ExitStack() as stack:
+            yield Driver(partial(repeat, self.step(lambda: stack.enter_context(Connection(broker.port)), broker, topic)))
+
+
+def repeat(step: Step, seconds: float) -> Counts:
+    """A step counts as one request."""
+    began = time.monotonic()
+    steps, moved = 1, step()
+    while (took := time.monotonic() - began) < seconds:
+        moved += step()
+        steps += 1
+    return {"requests": steps, "bytes": moved, "seconds": took}
+
+
+def require(error: int, what: str) -> None:
+    if error:
+        raise Refused(f"{what} was refused with error code {error}")

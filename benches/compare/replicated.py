@@ -20,7 +20,7 @@ class Member(Node):
         self.kind = kind
         is_kafka = kind.name == "kafka"
         own = {} if is_kafka else {"flowstone.shards": "1", "flowstone.cpus": ",".join(map(str, kind.cpu_list))}
-        folder = DATA / f"node-{number}"
+        folder = kind.folder / f"node-{number}"
         super().__init__(folder, number, role, port, voters, own | kind.settings, kafka=is_kafka, daemon=kind.daemon, security=None, libs=KAFKA_4_4_LIBS)
 
     def command(self) -> list[str]:

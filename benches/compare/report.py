@@ -79,7 +79,8 @@ def short(row, sample):
     if "load" in sample:
         parts.append(f"load {sample['load']:.1f}")
     if sample.get("is_compiling"):
-        parts.append("the JVM still compiled, which overstates its cost")
+        left_out = f" ({sample['compilers_percent']:.0f} % more CPU time, which is left out)" if "compilers_percent" in sample else ""
+        parts.append(f"the JVM still compiled{left_out}, which overstates its cost")
     elif not sample.get("is_warm", True):
         parts.append("windows did not agree")
     if not sample.get("is_cold", True):
@@ -118,10 +119,13 @@ def goals(results, row):
         metric = row.metric_of(goal.metric or row.metric.key)
         ours, theirs = (results.median(row, side, metric.key) for side in (goal.side, goal.against))
         if ours and theirs:
-            factor = ours / theirs if metric.more_is_better else theirs / ours
+            pairs = zip(*(results.values(row, side, metric.key) for side in (goal.side, goal.against))) if row.is_paired else [(ours, theirs)]
+            factors = [ours / theirs if metric.more_is_better else theirs / ours for ours, theirs in pairs]
+            factor = statistics.median(factors)
+            rounds = f"rounds: {', '.join(f'{one:.2f}' for one in factors)}; " if len(factors) > 1 else ""
             yield {
                 "what": f"{SIDES[goal.side].title}: {metric.title} against {SIDES[goal.against].title}",
-                "text": f"x {factor:.2f} (at least {goal.at_least:.2g}, aim {goal.aim:.2g})",
+                "text": f"x {factor:.2f} ({rounds}at least {goal.at_least:.2g}, aim {goal.aim:.2g})",
                 "factor": factor,
                 "verdict": verdict(factor >= goal.aim, factor >= goal.at_least),
             }
@@ -135,6 +139,14 @@ def goals(results, row):
                 "text": f"{number(value, metric.digits)} ({word} {limit.at_least:g}, aim {limit.aim:g})",
                 "verdict": verdict(fits(limit.aim), fits(limit.at_least)),
             }
+
+
+def remarks(results, row):
+    """The rounds whose figures are doubtful."""
+    for side in row.sides:
+        for key, what in ("is_compiling", "the JVM still compiled"), ("is_spoiled", "other processes used the machine"):
+            if rounds := [str(number) for number, sample in enumerate(results.kept(row, side), 1) if sample.get(key)]:
+                yield f"{SIDES[side].title}: {what} in round {', '.join(rounds)}"
 
 
 def table(results, rows):
@@ -160,6 +172,7 @@ def table(results, rows):
             lines.append(f"  {SIDES[side].title}: {'; '.join(told)}")
             lines += [f"    the limit in round {number}: {limit}" for number, limit in enumerate(results.values(row, side, "limit"), 1)]
         lines += [f"  {goal['verdict']}: {goal['what']} {goal['text']}" for goal in goals(results, row)]
+        lines += [f"  {remark}" for remark in remarks(results, row)]
         lines += [f"  FAILED in a round: {SIDES[failure['side']].title}: {failure['failure']}" for failure in failures]
     return "\n".join(lines) + "\n"
 
@@ -179,7 +192,7 @@ def markdown(results, rows):
         failures = [f"{SIDES[failure['side']].title} failed in a round" for failure in results.failures_of(row)]
         if not any(results.kept(row, side) for side in row.sides) and not failures:
             continue
-        told = "; ".join([f"{goal['text']}: {goal['verdict']}" for goal in goals(results, row)] + failures)
+        told = "; ".join([f"{goal['text']}: {goal['verdict']}" for goal in goals(results, row)] + list(remarks(results, row)) + failures)
         for metric in (row.metric, *row.extra):
             cells = [ranged(results, row, side, metric) for side in ("flowstone", "flowstone-written", "kafka", "kafka-flush")]
             for side, name in ("flowstone-epoll", "with epoll"), ("baseline", "baseline"), ("cluster", SIDES["cluster"].title):

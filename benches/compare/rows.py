@@ -3,6 +3,7 @@
 from dataclasses import dataclass, replace
 
 import brokers
+import bulk
 import clients
 import commands
 import compacted
@@ -12,18 +13,21 @@ import keyed
 import latency
 import mirroring
 import omb
+import paired
 import printed
 import registry
 import remote_fetch
 import saturated
 import secured
 import server
+import shared
 import starts
 import steady
 import tiered
 import volume
 import whole_machine
 import wide
+from harness.cgroups import has_memory_cgroups
 from steady import Fetch, Produce, Tool
 
 
@@ -82,11 +86,15 @@ class Row:
     new: object = brokers.new  # Makes the broker of a row with a load.
     seconds: float | None = None
     is_latency: bool = False
-    shares_broker: bool = False  # With the rows beside it that have the same `new`.
     drive_ms: float | None = None  # The broker of its load has a drive in memory with this latency.
     rounds_max: int = 9  # Fewer where a round takes minutes.
     agree: float = 0.05  # How far apart the windows of a warm broker may be.
     extra: tuple = ()  # Further metrics that a summary shows.
+
+    @property
+    def is_paired(self):
+        """Whether its sides run at once. It keeps the brokers of the row before, if that has the same `new`."""
+        return isinstance(self.load, paired.Load)
 
     @property
     def cost(self):
@@ -274,15 +282,6 @@ ROWS = [
         new=secured.new,
     ),
     Row(
-        "tls-handshakes",
-        "new connections, 32 at a time: a full TLS 1.3 handshake with a P-256 certificate, and one ApiVersions",
-        ("flowstone", "kafka"),
-        Metric("requests_s", "handshakes/s", 0, more_is_better=True),
-        secured.Handshakes(),
-        extra=(Metric("us_per_request", "broker us/handshake", 0),),
-        new=secured.new,
-    ),
-    Row(
         "login-storm",
         "producers over SASL_SSL, 1,000 requests/s, beside 1,000 new connections a second with TLS and SCRAM: p99 with them by p99 without",
         ("flowstone", "kafka"),
@@ -423,17 +422,6 @@ ROWS = [
         limits=(Limit("p99_factor", 2, 1.2),),
     ),
     Row(
-        "transactions",
-        "64 producers, each with one transaction of one 1000-byte record after the other",
-        ("flowstone", "kafka"),
-        Metric("us_per_transaction", "broker us/transaction", 1),
-        coordinated.Transact(64),
-        (Goal("kafka", 3, 5),),
-        run=coordinated.transactions,
-        new=coordinated.new,
-        extra=(Metric("transactions_s", "transactions/s", 0, more_is_better=True),),
-    ),
-    Row(
         "groups-1000",
         "1,000 consumer groups of 10 members on 10,000 connections, each with a heartbeat and an offset commit every 5 s",
         ("flowstone", "kafka"),
@@ -443,15 +431,6 @@ ROWS = [
         new=coordinated.new,
         agree=0.15,
         extra=(P99, MIB),
-    ),
-    Row(
-        "compaction",
-        "compaction of 1 GB: 100-byte values, 1 million keys",
-        ("flowstone", "kafka"),
-        CPU_GB,
-        goals=(Goal("kafka", 3, 5),),
-        run=lambda bench, _row, side: compacted.cost(bench, side, compacted.USUAL),
-        extra=(MB_S,),
     ),
     Row(
         "keys-10m",
@@ -507,29 +486,97 @@ ROWS = [
 ]
 
 
+WIDE_SIDES = ("flowstone", "baseline", "kafka")
+BOTH_PROMISES = ("flowstone", "baseline", "flowstone-written", "kafka")
+
+
 def wide_row(name, title, load, at_least=1.5, aim=2, new=wide.new):
-    goals = (Goal("kafka", at_least, aim),)
-    return Row(f"wide-{name}", title, ("flowstone", "baseline", "kafka"), US_REQUEST, load, goals, new=new, shares_broker=True, agree=0.1, seconds=4)
+    return Row(f"wide-{name}", title, WIDE_SIDES, US_REQUEST, load, (Goal("kafka", at_least, aim),), new=new)
 
 
 JSON = "produce 200 JSON records of 270 bytes"
-ROWS += [
-    wide_row("json", f"{JSON}, uncompressed", wide.ProduceJson(200, "none"), 1.7, 2.2),
-    *(wide_row(codec, f"{JSON}, with {codec}", wide.ProduceJson(200, codec), 1.8, 2.2) for codec in ("snappy", "lz4", "zstd")),
-    wide_row("gzip", f"{JSON}, with gzip", wide.ProduceJson(200, "gzip"), 2.3, 3),
+# Small requests come before large ones of the same kind: they warm a JVM sooner.
+WIDE_ROWS = [
     wide_row("zstd-small", "produce 5 JSON records, with zstd", wide.ProduceJson(5, "zstd")),
+    *(wide_row(codec, f"{JSON}, with {codec}", wide.ProduceJson(200, codec), 1.8, 2.2) for codec in ("snappy", "zstd", "lz4")),
+    wide_row("gzip", f"{JSON}, with gzip", wide.ProduceJson(200, "gzip"), 2.3, 3),
+    wide_row("json", f"{JSON}, uncompressed", wide.ProduceJson(200, "none"), 1.7, 2.2),
     wide_row("append-time", f"{JSON}, with lz4 and LogAppendTime", wide.ProduceJson(200, "lz4", {"message.timestamp.type": "LogAppendTime"}), 1.8, 2.2),
     wide_row("recompress", f"{JSON}, with lz4 for compression.type=zstd", wide.ProduceJson(200, "lz4", {"compression.type": "zstd"}), 1.8, 2.2),
-    wide_row("by-time", "ListOffsets by time, in 200,000 uncompressed records", wide.SearchByTime(200_000, "none"), 1.5, 2.5),
+    Row(
+        "wide-keyed",
+        "keyed records of 1 KiB at saturation: 100 partitions, four producers and four consumers",
+        BOTH_PROMISES,
+        Metric("us_per_record", "broker us/record"),
+        bulk.Keyed(),
+        (Goal("kafka", 1.5, 2, "flowstone-written"),),
+        new=wide.new,
+    ),
     wide_row("by-time-lz4", "ListOffsets by time, in 200,000 records with lz4", wide.SearchByTime(200_000, "lz4"), 1.5, 2.5),
-    wide_row("aborts", "a read_committed fetch of 500 aborted transactions", wide.ReadCommitted(500)),
-    wide_row("rebalance", "a rebalance of 500 members; all its requests count as one", wide.Rebalance(500)),
+    wide_row("by-time", "ListOffsets by time, in 200,000 uncompressed records", wide.SearchByTime(200_000, "none"), 1.5, 2.5),
     wide_row("ends-10", "ListOffsets of 10 ends", wide.Ends(10)),
     wide_row("metadata-10", "Metadata of 10 partitions", wide.Metadata(10)),
-    wide_row("topics", "create and delete a topic of 10 partitions; all its requests count as one", wide.ChangeTopic(10)),
     wide_row("ends", "ListOffsets of 3,000 ends", wide.Ends(3000), 1.5, 3),
     wide_row("metadata", "Metadata of 3,000 partitions", wide.Metadata(3000), 3, 6),
+    Row(
+        "transactions",
+        "64 producers, each with one transaction of one 1000-byte record after the other",
+        WIDE_SIDES,
+        Metric("us_per_record", "broker us/transaction", 1),
+        paired.Restarted(coordinated.Transact(64)),
+        (Goal("kafka", 3, 5),),
+        new=wide.new,
+        extra=(Metric("records_s", "transactions/s", 0, more_is_better=True),),
+    ),
+    wide_row("aborts", "a read_committed fetch of 500 aborted transactions", wide.ReadCommitted(500)),
+    wide_row("share", "200 JSON records are produced, acquired by a share group and accepted; the three requests count as one", shared.Share(200)),
+    wide_row("rebalance", "a rebalance of 500 members; all its requests count as one", wide.Rebalance(500)),
+    Row(
+        "tls-handshakes",
+        "new connections, 32 at a time: a full TLS 1.3 handshake with a P-256 certificate, and one ApiVersions",
+        WIDE_SIDES,
+        Metric("us_per_request", "broker us/handshake", 0),
+        paired.Restarted(secured.Handshakes()),
+        (Goal("kafka", 1.5, 2),),
+        new=wide.new,
+        extra=(Metric("requests_s", "handshakes/s", 0, more_is_better=True),),
+    ),
+    wide_row("topics", "create and delete a topic of 10 partitions; all its requests count as one", wide.ChangeTopic(10)),
+    Row(
+        "wide-behind",
+        "four consumers catch up with 3 GiB in 100 partitions, beside 2,000 records/s; each broker has 2 GiB with its page cache; needs root",
+        BOTH_PROMISES,
+        MB_S,
+        bulk.Behind(),
+        (Goal("kafka", 1.1, 1.5), Goal("kafka", 1.1, 1.5, "flowstone-written")),
+        new=bulk.new_limited,
+        extra=(Metric("drive_percent", "% read from the drive", 0), CPU_GB),
+    ),
+    Row(
+        "wide-replica",
+        "a new replica copies 500 MB of 16 KiB batches, and is removed; the sum of both brokers",
+        WIDE_SIDES,
+        CPU_GB,
+        bulk.NewReplica(),
+        (Goal("kafka", 1.5, 2),),
+        new=bulk.Pair,
+    ),
     wide_row("acls", "create and delete one ACL beside 20,000; both requests count as one", wide.ChangeAcl(20_000), new=wide.new_with_acls),
+    Row(
+        "compaction",
+        "compaction of 1 GB: 100-byte values, 1 million keys",
+        WIDE_SIDES,
+        CPU_GB,
+        goals=(Goal("kafka", 3, 5),),
+        run=lambda bench, _row, side: compacted.cost(bench, side, compacted.USUAL),
+        extra=(MB_S,),
+    ),
+]
+# What ROWS=wide runs.
+WIDE = [row.name for row in WIDE_ROWS if row.name != "wide-behind" or has_memory_cgroups()]
+
+ROWS += [
+    *WIDE_ROWS,
     Row(
         "commands-records",
         "the command beside kcat: 1 million JSON lines of 270 bytes, into one partition and back",
@@ -548,8 +595,6 @@ ROWS += [
         rounds_max=1,
     ),
 ]
-# What ROWS=wide runs.
-WIDE = ["tls-handshakes", "transactions", "compaction", *(row.name for row in ROWS if row.shares_broker)]
 
 LATENCY_1K = next(row for row in ROWS if row.name == "latency-1k")
 

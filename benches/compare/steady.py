@@ -1,7 +1,5 @@
 """Rows that are measured on one running broker: a load until three windows agree, then a measured window."""
 
-from dataclasses import replace
-
 import measure
 from clients import DEFAULT_BATCHES, MEGABYTES, VALUE_BYTES, Blast, ClientFailed, blast, fill, whole_run
 from jit import Compilers
@@ -19,7 +17,6 @@ class Load:
 
     partitions = 16
     writes = False
-    config = {}  # Of its topic.
 
     def start(self, broker, topic):
         raise NotImplementedError
@@ -107,7 +104,7 @@ def last_agree(costs: list[float | None], count: int, share: float) -> bool:
 def run(bench, row, side, broker, topic):
     """Creates the row's topic, warms up, measures, checks, deletes it. Returns the sample."""
     load = row.load
-    touched = create(broker, topic, load.partitions, replace(side, topic=side.topic | load.config))
+    touched = create(broker, topic, load.partitions, side)
     load.prepare(broker, topic)
     bench.feeder.fill()
     bench.feeder.order("rest" if row.is_latency else "give")
@@ -138,10 +135,14 @@ def run(bench, row, side, broker, topic):
     return figures(spent) | {"resident": rss, "resident_peak": peak, "is_warm": is_warm, "raw": spent, "warm_up": warm} | compilers.figures()
 
 
+def create_empty(broker, topic, partitions, side):
+    """Creates a topic with the configs of a side. Its partitions may have no leader yet."""
+    blast("create", broker, topic=topic, partitions=partitions, config=[f"{key}={value}" for key, value in side.topic.items()])
+
+
 def create(broker, topic, partitions, side):
-    """Creates a topic with the configs of a side; returns the records that are in it then."""
-    pairs = [f"{key}={value}" for key, value in side.topic.items()]
-    blast("create", broker, topic=topic, partitions=partitions, config=pairs)
+    """The same with a record in each partition. Returns the records that are in the topic then."""
+    create_empty(broker, topic, partitions, side)
     # A leader that was elected is not yet one that takes records: one record to each partition shows that all do.
     return blast("touch", broker, topic=topic, connections=4, value_bytes=100)["records"]
 

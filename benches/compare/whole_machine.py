@@ -48,9 +48,8 @@ class Saturation:
 
     def run(self, bench: Untyped, side: brokers.Side, broker: Untyped) -> Sample:
         topic = f"machine{time.monotonic_ns()}"
-        pairs = [f"{key}={value}" for key, value in side.topic.items()]
         if self.has_keys:
-            blast("create", broker, topic=topic, partitions=100, config=pairs)
+            steady.create_empty(broker, topic, 100, side)
             until(lambda: steady.end_offsets(broker, topic), what="a leader for each partition")
         else:
             steady.create(broker, topic, 16, side)

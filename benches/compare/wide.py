@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import brokers
 import coordinated
+import secured
 from brokers import Kind
 from clients import Refused
 from confluent_kafka import Producer  # type: ignore[import-not-found]
@@ -19,9 +20,7 @@ from harness.requests import create_topic, list_offset, produce
 from harness.until import HANG_MS, HANG_SECONDS, until
 from harness.wire import Connection, Reader, array, data, int8, int32, int64, string
 from kafka.codec import gzip_encode, lz4_encode, snappy_encode, zstd_encode  # type: ignore[import-not-found]
-from repeated import Repeated, Step
-
-Connect = Callable[[], Connection]
+from repeated import Connect, Repeated, Step, require
 
 # In the order of their numbers in a batch.
 CODECS = {"none": bytes, "gzip": gzip_encode, "snappy": snappy_encode, "lz4": lz4_encode, "zstd": zstd_encode}
@@ -29,22 +28,23 @@ CODECS = {"none": bytes, "gzip": gzip_encode, "snappy": snappy_encode, "lz4": lz
 PRODUCE_VERSION = 7
 CREATE_ACLS, DELETE_ACLS = 30, 31
 LATEST = -1
+# Of Flowstone. The brokers of all sides run at once.
+MEMORY_BYTES = 2 << 30
 
 
-def new(kind: Kind) -> Broker:
-    """A broker for all these loads. The first rebalance of a group waits for further members, as by default."""
-    return coordinated.new(replace(kind, settings=kind.settings | {"group.initial.rebalance.delay.ms": "3000"}))
+def with_memory(kind: Kind) -> Kind:
+    return replace(kind, settings=kind.settings | {"flowstone.memory.bytes": str(MEMORY_BYTES)}) if kind.name == "flowstone" else kind
+
+
+def new(kind: Kind) -> object:
+    """A broker for most wide rows. The first rebalance of a group waits for further members, as by default."""
+    return secured.new(with_memory(replace(kind, settings=kind.settings | coordinated.SHIPPED | {"group.initial.rebalance.delay.ms": "3000"})))
 
 
 def new_with_acls(kind: Kind) -> Broker:
     authorizer = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
-    broker: Broker = brokers.new(replace(kind, settings=kind.settings | authorizer))
+    broker: Broker = brokers.new(with_memory(replace(kind, settings=kind.settings | authorizer)))
     return broker
-
-
-def require(error: int, what: str) -> None:
-    if error:
-        raise Refused(f"{what} was refused with error code {error}")
 
 
 def event(noise: random.Random) -> bytes:
