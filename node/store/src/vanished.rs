@@ -2,7 +2,8 @@
 //!
 //! Followers adopt the log start of their leader. So a leader that simply started at its next
 //! segment would delete the intact copies too. Retention stores a log start before it removes
-//! files. A first segment after the stored start therefore shows a loss.
+//! files, and a truncation before it creates the segment of an emptied log. A first segment after
+//! the stored start therefore shows a loss, even if that segment is empty.
 //!
 //! A time index then stands in for the lost files, and `shortened.rs` and `repair.rs` treat the
 //! loss like any missing segment.
@@ -34,7 +35,8 @@ pub(crate) async fn mark(
     Ok(true)
 }
 
-/// The offset of the first segment, and the first file with batches, if a segment from `start` on has vanished.
+/// If a segment from `start` on has vanished: the offset of the first segment, and the first file
+/// with batches. If no file has batches, the first empty one.
 fn first_after_start(
     files: &[recovery::Found],
     start: Offset,
@@ -45,8 +47,8 @@ fn first_after_start(
     });
     let shown = segments.clone().filter(|(_, kind, _)| *kind != FileKind::TransactionIndex);
     let first = shown.map(|(base, ..)| base).min()?;
-    let with_batches = segments.filter(|(_, kind, file)| *kind == FileKind::Log && file.bytes > 0);
-    let (.., next) = with_batches.min_by_key(|(base, ..)| *base)?;
+    let logs = segments.filter(|(_, kind, _)| *kind == FileKind::Log);
+    let (.., next) = logs.min_by_key(|(base, _, file)| (file.bytes == 0, *base))?;
     // On a full disk, retention renames segments without storing the start.
     let is_expired = |file: &recovery::Found| {
         let retired = file.name.strip_suffix(names::DELETED).map(classify);
@@ -106,7 +108,8 @@ mod tests {
         assert_eq!(first(15, &[(10, "log", 9)]), None);
         assert_eq!(first(0, &[(0, "index", 8), (10, "log", 9)]), None, "its indexes show that");
         assert_eq!(first(0, &[(0, "log.deleted", 9), (10, "log", 9)]), None);
-        assert_eq!(first(0, &[(10, "log", 0)]), None, "it has just been emptied");
+        assert_eq!(first(0, &[(10, "log", 0)]), Some(10));
+        assert_eq!(first(10, &[(10, "log", 0)]), None, "it has been emptied");
         assert_eq!(first(0, &[(1 << 40, "log", 9)]), None);
     }
 }

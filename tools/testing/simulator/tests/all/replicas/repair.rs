@@ -280,6 +280,66 @@ fn a_vanished_oldest_segment_is_copied_again_unless_all_replicas_lack_it() {
 }
 
 #[test]
+fn a_vanished_segment_before_an_empty_active_segment_is_copied_again() {
+    let cases = [("delete", &[4][..], 0), ("compact", &[4], 0), ("delete", &BROKERS, 3)];
+    for (policy, damaged, start) in cases {
+        Cluster::with(async move |cluster| {
+            cluster.place("t", &BROKERS).await;
+            assert!(cluster.configure(2, "cleanup.policy", policy).await);
+            cluster.write(b"one", Some(b"value")).await;
+            cluster.write(b"two", Some(b"value")).await;
+            sleep(Duration::from_secs(1)).await;
+            for broker in BROKERS {
+                cluster.node(broker).stop(&cluster.control).await;
+            }
+            for broker in damaged {
+                let active = Path::new("/data/t-0/00000000000000000003.log");
+                let roll = fs::write_atomic(active, Vec::new());
+                cluster.node(*broker).on_disk(&cluster.control, roll).await;
+                for kind in ["log", "index", "timeindex"] {
+                    cluster.remove(*broker, Path::new(FIRST).with_extension(kind)).await;
+                }
+            }
+            for broker in BROKERS {
+                cluster.node(broker).boot(&cluster.control);
+            }
+            cluster.until_in_sync().await;
+            sleep(Duration::from_secs(30)).await;
+            cluster.elect().await;
+            assert_eq!(cluster.led().await.0, 4);
+            cluster.write(b"three", Some(b"value")).await;
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(cluster.log_start().await, start, "{policy} {damaged:?}");
+            for broker in BROKERS {
+                assert_eq!(cluster.damage_report(broker).await, None, "{policy} {damaged:?}");
+                assert_eq!(cluster.offsets_from(broker, start).await.unwrap()[0], start);
+            }
+        });
+    }
+}
+
+/// Retention empties the logs of brokers 5 and 6. Broker 4 then empties its log to follow.
+#[test]
+fn emptied_logs_are_no_damage_after_a_power_failure() {
+    Cluster::with(async |cluster| {
+        cluster.node(4).stop(&cluster.control).await;
+        cluster.write(b"key", Some(b"value")).await;
+        assert!(cluster.configure(2, "file.delete.delay.ms", "0").await);
+        assert!(cluster.configure(2, "retention.ms", "1").await);
+        cluster.until("all has expired", async |it| it.log_start().await == 2).await;
+        cluster.node(4).boot(&cluster.control);
+        cluster.until_in_sync().await;
+        for broker in [4, 5] {
+            cluster.hold_repairs(broker, true);
+            cluster.control.power_loss(cluster.node(broker).machine);
+            cluster.node(broker).boot(&cluster.control);
+            sleep(Duration::from_secs(10)).await;
+            assert_eq!(cluster.damage_report(broker).await, None);
+        }
+    });
+}
+
+#[test]
 fn segments_that_retention_has_deleted_are_no_damage_after_a_power_failure() {
     Cluster::with(async |cluster| {
         assert!(cluster.configure(2, "file.delete.delay.ms", "0").await);
