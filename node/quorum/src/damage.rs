@@ -1,15 +1,42 @@
-//! What a node says about a damaged metadata log.
+//! What a node says about a damaged or missing metadata log.
 //!
 //! The remedy for a damaged partition is wrong here. A voter that truncates its log forgets committed changes, and the quorum
 //! can then assign producer ids and epochs a second time.
 
 use anyhow::{anyhow, ensure};
-use flowstone_log::names::CUT_ALLOWED;
+use flowstone_log::decode_offsets;
+use flowstone_log::names::{CUT_ALLOWED, RECOVERY_POINTS};
 use flowstone_metadata::LoadError;
 use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_raft::Role;
+use flowstone_runtime::fs;
 use flowstone_store::{ReadError, StorageError, is_cut_allowed};
+use flowstone_types::{CLUSTER_METADATA, Offset};
 use std::path::Path;
+
+/// Refuses a controller whose metadata log is gone. With an empty log, it would vote under its old
+/// directory id for candidates that lack committed changes.
+///
+/// The recovery point in `log_dir` shows that there was a log. A newly formatted directory has none,
+/// and a repair removes it. Call this before `log_dir` is opened, which may create the log again.
+pub async fn refuse_missing_log(log_dir: &Path) -> anyhow::Result<()> {
+    // An unreadable directory or file is reported when the directory is opened.
+    let dir = log_dir.join(METADATA_LOG_DIR);
+    if fs::exists(&dir).await.unwrap_or(true) {
+        return Ok(());
+    }
+    let bytes = fs::read(&log_dir.join(RECOVERY_POINTS)).await.unwrap_or_default();
+    let points = decode_offsets(&String::from_utf8_lossy(&bytes)).unwrap_or_default();
+    let end = points.get(&(CLUSTER_METADATA.to_owned(), 0)).copied().unwrap_or(Offset::ZERO);
+    ensure!(
+        end <= Offset::ZERO,
+        "{} is missing, but it had records up to offset {end}: a controller must not vote without them. If you have moved the \
+         directory, move it back. {}",
+        dir.display(),
+        remedy(Role::Controller)
+    );
+    Ok(())
+}
 
 /// Refuses the operator's permission to truncate the metadata log of a controller.
 pub async fn refuse_truncation(log_dir: &Path, role: Role) -> anyhow::Result<()> {

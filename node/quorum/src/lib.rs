@@ -23,7 +23,7 @@
 //! | `deleted.rs` | looks for deleted topics and removed replicas in the log |
 //! | `files.rs` | the log, the snapshots and `quorum-state` |
 //! | `load.rs` | reads those files at startup |
-//! | `damage.rs` | names the remedy if those files are damaged |
+//! | `damage.rs` | names the remedy if those files are damaged or missing |
 //!
 //! Invariant: one task performs Raft's effects (`drive`), and one task applies the committed
 //! records (`follow`). All other code only gives them inputs, and never holds a borrow across an
@@ -51,6 +51,7 @@ mod troubles;
 
 pub use active::{Decided, Undecided};
 pub use changes::{Cause, Changes};
+pub use damage::refuse_missing_log;
 pub use deleted::Deletions;
 pub use figures::{Figures, Sum};
 pub use follow::{Follower, Published};

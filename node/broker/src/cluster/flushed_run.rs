@@ -5,6 +5,9 @@
 //!
 //! Invariant: a topic is listed in the file, or the file is gone, before a log of that topic has a weaker durability. The
 //! images do not wait for a disk that hangs. Such a topic stays flushed meanwhile.
+//!
+//! The file is in the metadata directory, and cannot show that another log directory is intact. So it lists those directories,
+//! and each of them gets a copy at the start of the run.
 
 use super::image_changes;
 use super::membership::FlushedRun;
@@ -14,6 +17,7 @@ use flowstone_log::names;
 use flowstone_metadata::{ConfigResource, Delta, Image, Topic};
 use flowstone_runtime::{deadline, fs, now, spawn};
 use flowstone_shard::shard::Shard;
+use flowstone_store::{Action, LogDir, StorageError, is_cut_allowed};
 use flowstone_types::{Uuid, is_internal_topic};
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -24,7 +28,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::{error, info, warn};
 
-/// The file's first line. The broker epoch follows, and then the id of each topic with a weaker durability.
+/// The file's first line. The broker epoch follows, and then the ids of the topics with a weaker durability, and of the
+/// other log directories. Flowstone 0.5.0 lists no directories, and takes their ids for unknown topics.
 const VERSION: &str = "0";
 const KEY: &str = "flowstone.durability";
 /// How long an image waits for the file. With its wait for new logs, that is less than the controller takes for old metadata.
@@ -32,6 +37,40 @@ const WRITE_WAIT_MAX: Duration = Duration::from_millis(250);
 
 fn path(shard: &Shard) -> PathBuf {
     shard.node.metadata_dir.path().join(names::FLUSHED)
+}
+
+/// Removes the file if one of the node's log directories may lack flushed records. `dirs` has their paths and ids.
+///
+/// Call this before the directories are opened. That removes the evidence, and this start may end before the broker registers.
+pub async fn remove_if_refuted(metadata_dir: &Path, dirs: Vec<(&Path, Uuid)>) -> io::Result<()> {
+    let run = read_in(metadata_dir).await;
+    let expected = last_use(metadata_dir).await;
+    for (dir, id) in dirs {
+        if is_cut_allowed(dir).await {
+            return remove(metadata_dir).await;
+        }
+        // An added directory is not listed. A file that lists its own directory is a copy, which may lack topics.
+        let is_listed = run.as_ref().is_some_and(|run| run.except.contains(&id));
+        if is_listed && (dir == metadata_dir || last_use(dir).await != expected) {
+            warn!(
+                "{} and {} were not left by the same shutdown or crash, so one may be an older copy: the replicas of this broker are not eligible to lead until they are in sync",
+                dir.display(),
+                metadata_dir.display()
+            );
+            return remove(metadata_dir).await;
+        }
+    }
+    Ok(())
+}
+
+/// The broker epoch of the last run in a log directory, and the marker of that run's clean shutdown.
+async fn last_use(dir: &Path) -> (Option<i64>, Option<Vec<u8>>) {
+    let marker = fs::read(&dir.join(names::CLEAN_SHUTDOWN)).await.ok();
+    (read_in(dir).await.map(|run| run.epoch), marker)
+}
+
+async fn read_in(dir: &Path) -> Option<FlushedRun> {
+    decode(&fs::read(&dir.join(names::FLUSHED)).await.ok()?)
 }
 
 /// Reads what the last process has left. A file that cannot be read shows nothing. Neither the file nor a clean shutdown counts
@@ -48,17 +87,25 @@ pub async fn read(broker: &Broker) {
             return;
         }
     }
-    let bytes = fs::read(&path(broker)).await.ok();
-    broker.membership().last_run.replace(bytes.and_then(|bytes| decode(&bytes)));
+    let run = read_in(broker.node.metadata_dir.path()).await;
+    broker.membership().last_run.replace(run);
 }
 
 /// Writes the file for this run. The broker is registered, and opens its logs by this image next.
 pub async fn begin(broker: &Rc<Broker>, image: &Image) {
-    let run = FlushedRun {
-        epoch: broker.node.broker_epoch(),
-        except: weak_topics(image, image.topics.iter()),
-    };
+    let node = &broker.node;
+    let is_other = |dir: &&LogDir| dir.path() != node.metadata_dir.path();
+    let online = node.dirs.iter().filter(|dir| dir.failure().is_none());
+    let others: Vec<_> = online.filter(is_other).collect();
+    let mut except = weak_topics(image, image.topics.iter());
+    except.extend(others.iter().map(|dir| dir.directory_id()));
+    let run = FlushedRun { epoch: node.broker_epoch(), except };
     let run = is_default_flushed(broker, image).then_some(run);
+    if let Some(run) = &run {
+        for dir in others {
+            Box::pin(store_copy(dir, run)).await;
+        }
+    }
     broker.membership().wanted_run.replace(run.clone());
     store(broker, run).await;
     tell_shards(broker).await;
@@ -79,8 +126,10 @@ pub async fn follow(broker: &Broker, image: &Image, delta: &Delta) {
         if weak.is_subset(&run.except) {
             return;
         }
-        run.except
-            .retain(|id| image.topics.with_id(*id).is_some() || image.kept.with_id(*id).is_some());
+        run.except.retain(|id| {
+            let is_dir = broker.node.dirs.iter().any(|dir| dir.directory_id() == *id);
+            is_dir || image.topics.with_id(*id).is_some() || image.kept.with_id(*id).is_some()
+        });
         run.except.extend(weak);
         Some(run)
     } else {
@@ -180,8 +229,20 @@ async fn store(broker: &Broker, mut run: Option<FlushedRun>) {
     broker.membership().this_run.replace(run);
 }
 
+/// Writes the copy for another log directory. It replaces that of the last run, so it may use the reserve.
+async fn store_copy(dir: &LogDir, run: &FlushedRun) {
+    let path = dir.path().join(names::FLUSHED);
+    let write = async || {
+        let written = fs::write_atomic(&path, encode(run).into_bytes()).await;
+        written.map_err(StorageError::io(Action::Write, &path))
+    };
+    if let Err(error) = dir.with_reserve(write).await {
+        warn!(%error, "cannot write {}: after a crash, the replicas of this broker are not eligible to lead", path.display());
+    }
+}
+
 /// Removes the file from stable storage, if it exists.
-pub async fn remove(metadata_dir: &Path) -> io::Result<()> {
+async fn remove(metadata_dir: &Path) -> io::Result<()> {
     match fs::remove_file(&metadata_dir.join(names::FLUSHED)).await {
         Ok(()) => fs::sync_dir(metadata_dir).await,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

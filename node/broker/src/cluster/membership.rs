@@ -68,7 +68,7 @@ pub struct Membership {
 pub struct FlushedRun {
     /// The broker epoch of the run.
     pub epoch: i64,
-    /// The topics that had a weaker `flowstone.durability` at some time.
+    /// The topics that had a weaker `flowstone.durability` at some time, and the log directories that need a copy of the file.
     pub except: BTreeSet<Uuid>,
 }
 

@@ -20,7 +20,7 @@ use flowstone_metadata::format::{
 use flowstone_metadata::{MetadataRecord, MetadataVersion, snapshot_file};
 use flowstone_remote_settings::RemoteSettings;
 use flowstone_runtime::{fs, random_bytes, wall_clock};
-use flowstone_store::{Action, LogDir, StorageError, is_cut_allowed};
+use flowstone_store::{Action, LogDir, StorageError};
 use flowstone_types::{CLUSTER_METADATA, NodeId, Uuid};
 use std::collections::BTreeMap;
 use std::io;
@@ -76,6 +76,17 @@ async fn open_each(
         }
         found.push((path, meta));
     }
+    if config.roles.controller {
+        flowstone_quorum::refuse_missing_log(Path::new(&config.metadata_dir)).await?;
+    }
+    let readable = found
+        .iter()
+        .filter_map(|(path, meta)| Some((path.as_path(), meta.as_ref().ok()?.directory_id?)));
+    flushed_run::remove_if_refuted(Path::new(&config.metadata_dir), readable.collect())
+        .await
+        .with_context(|| {
+            format!("cannot remove {} from {}", names::FLUSHED, config.metadata_dir)
+        })?;
     let mut dirs = Vec::new();
     let mut metadata_dir = None;
     let mut cluster_id = String::new();
@@ -85,13 +96,6 @@ async fn open_each(
             Ok(meta) => {
                 cluster_id = meta.cluster_id;
                 let id = meta.directory_id.expect("`check` wants one");
-                // Opening the directory removes the operator's file, and this start may end before the broker registers.
-                if is_cut_allowed(&path).await {
-                    let removed = flushed_run::remove(Path::new(&config.metadata_dir)).await;
-                    removed.with_context(|| {
-                        format!("cannot remove {} from {}", names::FLUSHED, config.metadata_dir)
-                    })?;
-                }
                 (id, open_one(&path, id, direct_io).await)
             }
             Err(why) => (Uuid::ZERO, Err(why)),

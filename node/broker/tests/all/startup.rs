@@ -327,6 +327,27 @@ fn static_voters_are_those_of_the_configuration() {
     assert_same(&before, &files(&data));
 }
 
+#[test]
+fn a_controller_without_its_metadata_log_is_refused_with_the_remedy() {
+    let dir = fresh_dir("no-metadata-log");
+    let data = fresh_dir("no-metadata-log-data");
+    format_for_static_voters(&data);
+    let lines = format!("log.dirs={}\ncontroller.quorum.voters=1@127.0.0.1:9093\n", data.display());
+    let command = || with_file(&dir, format!("{COMMON}{lines}").as_bytes());
+    assert_eq!(Daemon::start(command()).end_by(Signal::TERM).code(), Some(0));
+    std::fs::remove_dir_all(data.join("__cluster_metadata-0")).unwrap();
+    let before = files(&data);
+    let (status, stderr) = run(command());
+    assert_eq!(status, FAILED);
+    let line = complaint(&stderr);
+    assert!(line.contains("__cluster_metadata-0 is missing"), "{line}");
+    assert!(
+        line.contains("replace this controller") && line.contains("metadata recover"),
+        "{line}"
+    );
+    assert_same(&before, &files(&data));
+}
+
 /// Or the controller takes the next start for one after a crash, and the broker's replicas are no longer eligible (KIP-966).
 #[test]
 fn a_stop_before_the_registration_keeps_the_epoch_of_the_marker() {
