@@ -43,6 +43,9 @@ def create_topics(client, names, partitions):
         reply = client.ask(wire.CREATE_TOPICS, 2, topics + int32(HANG_MS) + int8(0))
         reply.int32()
         assert {error for _, error, _ in reply.array(lambda reply=reply: (reply.string(), reply.int16(), reply.string()))} == {0}
+    # The logs open in the background, and in no fixed order.
+    for name, index in itertools.product(names, range(partitions)):
+        until(lambda name=name, index=index: list_offset(client, name, -1, index)[0] == 0, what=f"the log of {name}-{index}")
     until(lambda: produce(client, names[-1], batch([b"first"]), partition=partitions - 1)[0] == 0)
 
 
