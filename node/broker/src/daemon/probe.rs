@@ -164,6 +164,8 @@ impl ProbedReplica<'_> {
         let (leads_in, fenced_in) = match replica.role() {
             Role::Leader(_) => (epoch, None),
             Role::Follower(it) if matches!(it.fetching(), Fetching::Fenced) => (None, epoch),
+            // If a shutdown closes the log first, the truncation never takes place.
+            Role::Follower(it) if matches!(it.fetching(), Fetching::Truncating) => return None,
             Role::Follower(_) => (None, None),
             Role::Offline(_) => return None,
         };

@@ -24,6 +24,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use flowstone_broker::{Probe, ReplicaState};
+use flowstone_config::MirrorState;
 use flowstone_metadata::{ConfigResource, Delta, Image};
 use flowstone_repair::NodeState;
 use flowstone_runtime::sim::Control;
@@ -278,8 +279,12 @@ impl Seen {
 
 const DURABILITY: &str = "flowstone.durability";
 
+/// A return of the mirror turns compaction off while it moves a topic's records, but their gaps stay.
 fn is_compacted(probe: &Probe, id: PartitionId) -> bool {
     let Some((image, _)) = probe.image() else { return false };
     let Some(topic) = image.topics.with_id(id.topic) else { return false };
-    image.config(&ConfigResource::topic(&topic.name), "cleanup.policy") == Some("compact")
+    let resource = ConfigResource::topic(&topic.name);
+    let mark = image.config(&resource, MirrorState::SOURCE_KEY).unwrap_or_default();
+    let is_returning = mark.contains("/saving") || mark.contains("/filling");
+    is_returning || image.config(&resource, "cleanup.policy") == Some("compact")
 }

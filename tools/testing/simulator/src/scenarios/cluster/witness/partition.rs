@@ -25,7 +25,7 @@ const REPEATS_MAX: u32 = 100;
 /// What was seen of a partition.
 #[derive(Default)]
 pub struct Partition {
-    /// Whether its topic is compacted.
+    /// Whether its log may have gaps from compaction.
     pub is_compacted: bool,
     /// Whether its records count as durable before they are flushed.
     pub is_unflushed: bool,
@@ -49,7 +49,7 @@ pub struct Partition {
 #[derive(Clone, Copy, Debug)]
 struct Replica {
     state: ReplicaState,
-    /// The leader epoch of its last durable record.
+    /// The leader epoch of its last durable record. In a compacted log, that of the next batch if there is one.
     durable_epoch: LeaderEpoch,
     /// The leader epoch of its last record.
     last_epoch: LeaderEpoch,
@@ -108,9 +108,11 @@ impl Partition {
         probed: &ProbedReplica<'_>,
     ) {
         let before = self.replicas.get(&node).copied();
+        // The gap before a batch is durable before the batch is, and a follower knows no epoch for it.
+        let may_end_in_gap = self.is_compacted && state.durable < state.end;
         let replica = Replica {
             state,
-            durable_epoch: probed.epoch_of(state.durable.plus(-1)),
+            durable_epoch: probed.epoch_of(state.durable.plus(if may_end_in_gap { 0 } else { -1 })),
             last_epoch: probed.epoch_of(state.end.plus(-1)),
             highest_start: before.map_or(state.start, |it| it.highest_start.max(state.start)),
             repeats: before.filter(|it| it.state == state).map_or(0, |it| it.repeats + 1),
@@ -208,8 +210,12 @@ impl Partition {
         // A replica that copies a compacted log learns of an epoch only at its first batch that is left.
         let may_be_removed = self.is_compacted
             && self.committed.last_key_value().is_some_and(|(last, _)| offset < *last);
+        let next = offset.plus(1);
+        let may_be_gap_of =
+            |first| self.is_compacted && next < state.end && probed.epoch_of(next) >= first;
         match self.committed.get(&offset) {
-            Some(&first) if epoch == first || may_be_removed && epoch < first => return,
+            Some(&first) if epoch == first => return,
+            Some(&first) if epoch < first && (may_be_removed || may_be_gap_of(first)) => return,
             Some(&first) => differs(offset, epoch, first),
             None if may_be_removed => return,
             None => {}
@@ -264,11 +270,12 @@ impl Partition {
     fn check_holders(&self) {
         let Some(told) = self.told.as_ref().filter(|_| !self.has_lost) else { return };
         let Some((&offset, &epoch)) = self.committed.last_key_value() else { return };
+        // A leader cannot compare the records that it has deleted. A follower may join the ISR before it drops its own.
+        let is_deleted = self.replicas.values().any(|it| offset < it.highest_start);
         for node in told.isr.iter().chain(&told.eligible) {
             // Records of a later epoch are from a leader that has all committed ones.
             let has_it = |it: &Replica| {
-                offset < it.state.durable
-                    && (it.durable_epoch >= epoch || offset < it.highest_start)
+                offset < it.state.durable && (it.durable_epoch >= epoch || is_deleted)
             };
             let replica = self.replicas.get(node);
             assert!(
