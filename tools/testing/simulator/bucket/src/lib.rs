@@ -36,7 +36,8 @@ pub struct Stored {
     /// Its content.
     pub bytes: Bytes,
     modified: Timestamp,
-    listed_from: Instant,
+    /// Earlier listings lack it.
+    pub listed_from: Instant,
 }
 
 /// A request that has arrived whole.

@@ -18,6 +18,7 @@ mod store;
 mod twin;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,7 +28,7 @@ use flowstone_config::TopicTiering;
 use flowstone_metadata::ConfigResource;
 use flowstone_runtime::sim::{MachineId, World};
 use flowstone_runtime::{now, random_u64, sleep};
-use flowstone_types::{NodeId, Offset};
+use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
 
 use super::admin::{self, Election};
 use super::faults::{End, Faults, Traffic, Way};
@@ -36,7 +37,7 @@ use crate::scenarios::cluster::tiered_to;
 use crate::seeds::Stats;
 use crate::workload::pause;
 use clients::Clients;
-use store::{Health, Store};
+use store::{HANGS_MS_MAX, Health, Store};
 use twin::{Retention, Twins};
 
 const ROUNDS: u32 = 5;
@@ -57,6 +58,8 @@ struct Run {
     cluster: Rc<Cluster>,
     twins: Rc<RefCell<Twins>>,
     store: Rc<Store>,
+    /// The epochs in which a later leader with an empty log has taken a record during an outage of the store.
+    begun_anew: RefCell<BTreeSet<(PartitionId, LeaderEpoch)>>,
 }
 
 /// Plays it.
@@ -163,13 +166,21 @@ impl Run {
         let twins = Rc::new(RefCell::new(Twins::new(retention)));
         let store = Store::new(&cluster, &twins);
         world.spawn_on(server, Rc::clone(&store.bucket).serve(address));
-        let run = Rc::new(Self { cluster, twins, store });
+        let run = Rc::new(Self { cluster, twins, store, begun_anew: RefCell::default() });
         let watching = Rc::downgrade(&run);
         run.cluster.witness().also_check(move |node, state, log| {
             let Some(run) = watching.upgrade().filter(|_| TOPICS.contains(&&**log.topic())) else {
                 return;
             };
-            let before = run.twins.borrow_mut().changed(node, state, log);
+            let before = run.twins.borrow_mut().changed(node, state, log, &run.store);
+            let is_first_record =
+                before.is_none_or(|it| it.end == Offset::ZERO) && state.end > Offset::ZERO;
+            if let Some(epoch) = state.leads_in.filter(|it| it.0 > 0)
+                && is_first_record
+                && run.store.may_seem_down()
+            {
+                run.begun_anew.borrow_mut().insert((state.id, epoch));
+            }
             let outline = |it: ReplicaState| (it.leads_in, it.start, it.local_start);
             if before.map(outline) != Some(outline(state)) {
                 run.cluster
@@ -219,6 +230,7 @@ impl Run {
         for topic in TOPICS {
             reach("a replica stays out of sync", async || self.is_in_sync(topic)).await;
         }
+        self.discard_lost_history().await;
         self.store.set(Health::Hanging);
         for topic in TOPICS {
             reach("a hanging store stops local writes or reads", async || {
@@ -243,6 +255,22 @@ impl Run {
             reach("an offset cannot be found", async || clients.list_all(topic).await).await;
         }
         reach("deleted segments stay in the store", async || self.is_swept()).await;
+    }
+
+    /// An empty replica that is elected during an outage uses the store's offsets again. It then refuses records until the
+    /// operator has chosen between its records and those of the store.
+    async fn discard_lost_history(&self) -> Option<()> {
+        let (id, _) = self.cluster.partition(RISKY)?;
+        let first = self.twins.borrow().of.get(&id)?.logs.values().next_back()?.first()?.header;
+        let has_begun_anew = first.base_offset == Offset::ZERO
+            && self.begun_anew.borrow().contains(&(id, first.leader_epoch));
+        if has_begun_anew {
+            // The last uploads of the former leaders may still be on their way.
+            sleep(Duration::from_millis(HANGS_MS_MAX)).await;
+            self.cluster.control.note("discards the segments of a lost history");
+            self.store.discard(id, first.leader_epoch);
+        }
+        Some(())
     }
 
     fn replicas(&self, topic: &str) -> Vec<(NodeId, ReplicaState)> {

@@ -10,15 +10,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use flowstone_batch::BatchHeader;
 use flowstone_broker::ReplicaState;
 use flowstone_bucket::{Bucket, Fault, Request};
-use flowstone_runtime::{random_u64, wall_clock};
+use flowstone_runtime::{now, random_u64, wall_clock};
 use flowstone_segments::{Manifest, Object, Part, SegmentId, SegmentMetadata, names};
 use flowstone_store::Log;
-use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
+use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId};
 
 use super::twin::{Retention, Twins};
 use crate::scenarios::cluster::races::{Cluster, one_of};
+
+/// How long a request to a hanging store takes, at most.
+pub const HANGS_MS_MAX: u64 = 3_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Health {
@@ -34,6 +38,8 @@ pub struct Store {
     cluster: Rc<Cluster>,
     twins: Rc<RefCell<Twins>>,
     health: Cell<Health>,
+    /// When a request has last got a fault.
+    failed_at: Cell<Option<Instant>>,
     /// Each manifest that has arrived, with its topic.
     uploads: RefCell<BTreeMap<SegmentId, (String, SegmentMetadata)>>,
     /// The whole segments whose deletion has begun.
@@ -49,6 +55,7 @@ impl Store {
             cluster,
             twins,
             health: Cell::new(Health::Good),
+            failed_at: Cell::new(None),
             uploads: RefCell::default(),
             deleted: RefCell::default(),
         });
@@ -56,6 +63,9 @@ impl Store {
         store.bucket.on_request(move |request| {
             let store = weak.upgrade()?;
             let fault = store.fault();
+            if fault.is_some() {
+                store.failed_at.set(Some(now()));
+            }
             store
                 .cluster
                 .control
@@ -87,7 +97,7 @@ impl Store {
         };
         Some(match (self.health.get(), random_u64() % 30) {
             (Health::Refusing, _) => Fault::error(403, "AccessDenied"),
-            (Health::Hanging, _) | (Health::Flaky, 0) => delay(500, 3_000),
+            (Health::Hanging, _) | (Health::Flaky, 0) => delay(500, HANGS_MS_MAX),
             (Health::Flaky, 1) => Fault::error(500, "InternalError"),
             (Health::Flaky, 2) => Fault::LoseRequest,
             (Health::Flaky, 3) => Fault::LoseResponse,
@@ -159,6 +169,38 @@ impl Store {
     /// Whether a record was ever uploaded.
     pub fn has_had(&self, id: PartitionId, offset: Offset, epoch: LeaderEpoch) -> bool {
         self.uploads.borrow().values().any(|(_, it)| contains(it, id, offset, epoch))
+    }
+
+    /// Whether each listing `since` that time has had a whole segment with this batch.
+    pub fn has_listed(&self, id: PartitionId, batch: &BatchHeader, since: Instant) -> bool {
+        let objects = self.bucket.objects.borrow();
+        self.uploads.borrow().values().any(|(topic, it)| {
+            let is_listed = |part| {
+                let key = it.segment.key(&names::partition_prefix(topic, id), part);
+                objects.get(&key).is_some_and(|object| object.listed_from <= since)
+            };
+            contains(it, id, batch.base_offset, batch.leader_epoch)
+                && Part::ALL.into_iter().all(is_listed)
+        })
+    }
+
+    /// Whether a broker may take the store for unavailable now.
+    pub fn may_seem_down(&self) -> bool {
+        let hang = Duration::from_millis(HANGS_MS_MAX);
+        self.failed_at.get().is_some_and(|at| now().since(at) <= hang)
+            || self.health.get() != Health::Good
+    }
+
+    /// `flowstone tiered discard`, for a log whose first record is of this epoch.
+    pub fn discard(&self, id: PartitionId, first: LeaderEpoch) {
+        let uploads = self.uploads.borrow();
+        self.bucket.objects.borrow_mut().retain(|key, _| match names::parse_key(key) {
+            Some((_, of, Object::Segment(segment, _))) if of == id => uploads
+                .get(&segment)
+                .is_none_or(|(_, it)| it.epochs.iter().any(|(epoch, _)| *epoch >= first)),
+            Some((_, of, Object::Start(marker))) if of == id => marker.epoch >= first,
+            _ => true,
+        });
     }
 
     /// The segments that have all their objects, each with its topic.

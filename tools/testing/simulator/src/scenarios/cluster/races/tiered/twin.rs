@@ -5,6 +5,7 @@
 //!
 //! - A new leader knows the epoch of each record and the state of each producer, also of records that it never had.
 //! - The log start rises only by DeleteRecords, by total retention, or because tiered storage was turned off.
+//! - An empty replica that is elected uncleanly continues behind the store, with all segments that the store lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -12,12 +13,14 @@ use std::rc::Rc;
 use bytes::Bytes;
 use flowstone_batch::{BatchHeader, ControlType};
 use flowstone_broker::ReplicaState;
-use flowstone_runtime::wall_clock;
+use flowstone_runtime::{now, wall_clock};
 use flowstone_segments::SegmentMetadata;
 use flowstone_store::Log;
-use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Timestamp};
+use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset, PartitionId, Timestamp};
 
+use super::store::Store;
 use crate::records::records_of;
+use crate::scenarios::cluster::races::RISKY;
 
 /// The total retention of all topics of a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -101,6 +104,8 @@ pub struct Twin {
     /// The highest log start of any replica.
     pub highest_start: Offset,
     highest_local_start: Offset,
+    /// When the leader of each epoch was first seen.
+    elected_at: BTreeMap<LeaderEpoch, Instant>,
     /// By their ends and epochs.
     batches: BTreeMap<(Offset, LeaderEpoch), Rc<Batch>>,
 }
@@ -130,40 +135,50 @@ impl Twins {
         node: NodeId,
         state: ReplicaState,
         log: &Log,
+        store: &Store,
     ) -> Option<ReplicaState> {
         let twin = self.of.entry(state.id).or_default();
         let topic = &**log.topic();
+        let before = twin.states.get(&node).and_then(|it| it.last()).copied();
         if let Some(epoch) = state.leads_in {
+            twin.elected_at.entry(epoch).or_insert_with(now);
             twin.follow(epoch, state, log);
         }
         if state.start > twin.highest_start {
             let is_asked = self.deletions.iter().any(|it| *it == (topic, state.start))
                 || (self.disabled.contains(topic) && state.start <= twin.highest_local_start);
-            let history = twin.history(state, log);
-            let mut gone =
-                from(&history, twin.highest_start).iter().take_while(|it| it.end <= state.start);
-            let has_expired = match self.retention {
-                Retention::None => false,
-                // The size of a part of a segment is an estimate.
-                Retention::Bytes(most) => {
-                    from(&history, state.start).iter().map(|it| it.bytes.len()).sum::<usize>()
-                        >= most - most / 10
-                }
-                Retention::Ms(most) => {
-                    gone.all(|it| wall_clock().0 - it.header.max_timestamp.0 >= most)
-                }
+            // Only an unclean election makes an empty replica the leader of a partition with records.
+            let continues_since = before
+                .filter(|it| topic == RISKY && it.local_start == it.end && it.end < state.start)
+                .and_then(|it| twin.elected_at.get(&it.leads_in?));
+            let has_cause = |history: &Vec<Rc<Batch>>| {
+                let kept = from(history, state.start);
+                let mut gone =
+                    from(&history[..history.len() - kept.len()], twin.highest_start).iter();
+                let has_expired = match self.retention {
+                    Retention::None => false,
+                    // The size of a part of a segment is an estimate.
+                    Retention::Bytes(most) => {
+                        kept.iter().map(|it| it.bytes.len()).sum::<usize>() >= most - most / 10
+                    }
+                    Retention::Ms(most) => {
+                        gone.clone().all(|it| wall_clock().0 - it.header.max_timestamp.0 >= most)
+                    }
+                };
+                has_expired
+                    || continues_since.is_some_and(|since| {
+                        !gone.any(|it| store.has_listed(state.id, &it.header, *since))
+                    })
             };
             assert!(
-                is_asked || has_expired,
+                is_asked || twin.possible_histories(state, log).iter().any(has_cause),
                 "node {node} deletes records of {topic} without a cause: from {}, {state:?}",
                 twin.highest_start
             );
             twin.highest_start = state.start;
         }
         twin.highest_local_start = twin.highest_local_start.max(state.local_start);
-        let states = twin.states.entry(node).or_default();
-        let before = states.last().copied();
-        states.push(state);
+        twin.states.entry(node).or_default().push(state);
         before
     }
 }
@@ -189,7 +204,7 @@ impl Twin {
             }
         });
         if !self.logs.contains_key(&led) {
-            let history = self.history(state, log);
+            let history = self.history(state, log, None);
             check_new_leader(from(&history, self.highest_start.max(state.start)), state, log);
             self.logs.insert(led, history);
         }
@@ -209,11 +224,26 @@ impl Twin {
         common.all(|it| epoch_at(it.end.plus(-1)) != Some(it.header.leader_epoch))
     }
 
-    /// The batches that lead to the end of a replica.
-    fn history(&self, state: ReplicaState, log: &Log) -> Vec<Rc<Batch>> {
+    /// A replica that has deleted all its records does not know their epochs. So each history with its end may be its own.
+    fn possible_histories(&self, state: ReplicaState, log: &Log) -> Vec<Vec<Rc<Batch>>> {
+        let mut all = vec![self.history(state, log, None)];
+        if state.start >= state.end {
+            let ends = (state.end, LeaderEpoch::NONE)..(state.end.plus(1), LeaderEpoch::NONE);
+            let epochs = self.batches.range(ends).map(|(key, _)| key.1);
+            all.extend(epochs.map(|epoch| self.history(state, log, Some(epoch))));
+        }
+        all
+    }
+
+    /// The batches that lead to the end of a replica. The last one has this `epoch`, or else the one that the log knows.
+    fn history(
+        &self,
+        state: ReplicaState,
+        log: &Log,
+        mut epoch: Option<LeaderEpoch>,
+    ) -> Vec<Rc<Batch>> {
         let mut history = Vec::new();
         let mut end = state.end;
-        let mut epoch = None;
         // If nobody knows the epoch of a deleted batch, it is most likely the latest one.
         let latest = |end: Offset| {
             self.batches.range(..(end.plus(1), LeaderEpoch::NONE)).next_back().map(|(key, _)| key.1)
