@@ -269,13 +269,28 @@ pub(crate) fn plan_with_answers(
     truth: &Image,
 ) -> Result<flowstone_repair::Plan, PlanError> {
     let mut choices = Choices { without: without.to_vec(), ..Choices::default() };
-    let first = flowstone_repair::plan(backup, states, &choices);
-    let Err(PlanError::Ambiguous(candidates)) = first else { return first };
-    for candidate in candidates {
-        let choice = choices.topics.entry(candidate.topic).or_default();
-        *choice = truth.topics.with_id(candidate.id).map(|topic| topic.id).or(*choice);
+    let logs = || states.iter().flat_map(|it| &it.replicas);
+    let are_all_deleted = logs().all(|log| truth.topics.with_id(log.topic_id).is_none());
+    loop {
+        let answered = choices.topics.len();
+        let result = flowstone_repair::plan(backup, states, &choices);
+        match &result {
+            Err(PlanError::Ambiguous(candidates)) => {
+                for candidate in candidates {
+                    let choice = choices.topics.entry(candidate.topic.clone()).or_default();
+                    *choice = truth.topics.with_id(candidate.id).map(|topic| topic.id).or(*choice);
+                }
+            }
+            // These errors ask for `--topic NAME=none` in that case.
+            Err(PlanError::NoKnownTopic(_) | PlanError::BuiltAgain(_)) if are_all_deleted => {
+                choices.topics.extend(logs().map(|log| (log.topic.clone(), None)));
+            }
+            _ => {}
+        }
+        if choices.topics.len() == answered {
+            return result;
+        }
     }
-    flowstone_repair::plan(backup, states, &choices)
 }
 
 /// `flowstone metadata recover` or `restore` on one node. The first attempt may be interrupted.

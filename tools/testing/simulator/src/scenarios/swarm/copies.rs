@@ -90,7 +90,7 @@ pub fn may_stop(run: &Run) -> bool {
 }
 
 /// The topics that the mirror copies.
-fn topics(run: &Run) -> Vec<&'static str> {
+pub fn topics(run: &Run) -> Vec<&'static str> {
     let others = [(registry::ROW, SCHEMAS), ("own-configs", HISTORY)].into_iter();
     run.topics
         .iter()

@@ -1,8 +1,10 @@
 //! Disks that are lost or go back in time, and the repairs that the manual has for that.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use flowstone_log::names::STRAY_DIR;
 use flowstone_metadata::format::METADATA_LOG_DIR;
 use flowstone_metadata::{Image, ResourceKind};
 use flowstone_repair::{Backup, Outcome, REPAIR_PENDING_KEY};
@@ -24,7 +26,7 @@ use super::report::{Irreversible, reached};
 use super::run::{Run, TICK};
 use super::site::SECOND_DISK;
 use super::trouble::Trouble;
-use super::{UNDISTURBED, groups, monitor};
+use super::{UNDISTURBED, copies, groups, monitor};
 use crate::client::alteration;
 use crate::scenarios::cluster::repair::{back_up, inspect, install, plan_with_answers};
 use crate::scenarios::cluster::{DATA, Member};
@@ -280,6 +282,9 @@ pub async fn wipe_voters(run: &Run, _: Step) -> Option<()> {
     let wiped: Vec<_> = site.voters().skip(1).collect();
     wiped.first()?;
     run.until_calm().await;
+    if !outlives_wipe(run, &wiped) {
+        return None;
+    }
     run.tell("start two voters with empty disks, and then the other nodes");
     halt(run).await;
     let known = site.image();
@@ -312,6 +317,19 @@ pub async fn wipe_voters(run: &Run, _: Step) -> Option<()> {
     }
     repair(run, None, &known).await;
     Some(())
+}
+
+/// Whether the other brokers are certain to keep all records if they are killed, and these nodes lose their disks.
+fn outlives_wipe(run: &Run, wiped: &[&Member]) -> bool {
+    let is_wiped = |id: &NodeId| wiped.iter().any(|it| it.id == id.0);
+    let image = run.site().image();
+    copies::topics(run).into_iter().filter_map(|name| image.topics.named(name)).all(|topic| {
+        topic.partitions().all(|(_, told)| {
+            // As in Kafka, a killed replica with unflushed records is not eligible, and an empty one may lead (KIP-966).
+            let may_lead_empty = is_written(run, &topic.name) && told.replicas.iter().any(is_wiped);
+            !may_lead_empty && !told.replicas.iter().all(is_wiped)
+        })
+    })
 }
 
 /// Only the tiered store and a backup of the metadata are left. `flowstone metadata restore` follows.
@@ -352,6 +370,9 @@ async fn repair(run: &Run, backup: Option<&Backup>, known: &Image) {
         site.members.iter().filter(|it| it.is_controller() || plan.nodes.contains(&NodeId(it.id)))
     {
         install(&run.control, node, &states, &plan).await;
+        if run.has("small-disks") {
+            remove_old_metadata_logs(run, node).await;
+        }
     }
     reached(Irreversible::MetadataRepair);
     for change in &plan.partitions {
@@ -365,6 +386,19 @@ async fn repair(run: &Run, backup: Option<&Backup>, known: &Image) {
         flowstone_client::check(|| "configs".to_owned(), code, None)
     })
     .await;
+}
+
+/// A repair keeps the old metadata log until the operator deletes it. A small disk has no space for both logs.
+async fn remove_old_metadata_logs(run: &Run, member: &Member) {
+    let is_old = |dir: &&Path| {
+        let name = dir.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with(METADATA_LOG_DIR) && name.ends_with(STRAY_DIR)
+    };
+    let files = run.control.image(member.machine).paths();
+    let dirs: BTreeSet<_> = files.iter().filter_map(|it| it.parent()).filter(is_old).collect();
+    for dir in dirs {
+        remove(run, member, dir.to_owned()).await;
+    }
 }
 
 /// Waits for a calm cluster, and kills the step's node if it `fits`.

@@ -31,6 +31,8 @@ pub struct Kafka {
     connected: (Instant, Option<i32>),
     /// When the witness last had a fault, even a brief one.
     witness_harmed_at: Option<Instant>,
+    /// Whether the witness was the active controller at the last look.
+    is_witness_active: bool,
 }
 
 #[derive(Default)]
@@ -45,6 +47,8 @@ struct Partition {
     caught_up: BTreeSet<i32>,
     /// When a replica or the active controller last got a fault that Kafka notices.
     failover_began_at: Option<Instant>,
+    /// Whether the witness has fenced its whole ISR during this cut, while those brokers looked for a voter that had failed.
+    is_fenced_by_witness: bool,
 }
 
 impl Kafka {
@@ -70,6 +74,9 @@ impl Kafka {
         };
         let is_cut = are_rooms_cut(run);
         let lags = run.faults.has(Harm::SlowFollowers);
+        let was_witness_active =
+            std::mem::replace(&mut self.is_witness_active, site.controller() == Some(WITNESS));
+        let has_voter_failed = site.voters().any(|it| !is_trusted(&it.id));
         for partition in run.partitions() {
             let (it, Some(told)) =
                 (self.partitions.entry(partition).or_default(), site.partition(partition))
@@ -78,6 +85,9 @@ impl Kafka {
             };
             if told.leader != NodeId::NONE {
                 it.isr = told.isr.iter().map(|id| id.0).collect();
+            }
+            if was_witness_active || !is_cut {
+                it.is_fenced_by_witness = is_cut && has_voter_failed && told.leader == NodeId::NONE;
             }
             it.isr.retain(is_trusted);
             it.unnoticed.extend(&it.isr);
@@ -130,14 +140,15 @@ impl Kafka {
     }
 
     /// Whether the active controller is in a room without a working in-sync replica, as Kafka's could be during a cut. That
-    /// does not count if a witness without a fault has let it happen.
+    /// does not count if a witness without a fault has let it happen, unless the replicas have found that witness too late.
     fn is_out_of_reach(&self, run: &Run, partition: &Partition) -> bool {
         let Some(controller) = run.site().controller() else { return false };
         let Some(room) = ROOMS.iter().find(|it| it.contains(&controller)) else { return false };
         let (connected_at, former) = self.connected;
         let has_witness_failed =
             self.witness_harmed_at.is_some_and(|at| at.after(run.history.session()) > connected_at);
-        (has_witness_failed || former.is_none_or(|id| id == controller))
+        let is_unavoidable = has_witness_failed || partition.is_fenced_by_witness;
+        (is_unavoidable || former.is_none_or(|id| id == controller))
             && !partition.isr.iter().any(|id| room.contains(id) && run.faults.spare(*id))
     }
 

@@ -154,7 +154,8 @@ pub static ROWS: &[Row] = &[
 
     row("kill", 20, &[], Kind::Fault(faults::kill)),
     row("cut-power", 10, &[], Kind::Fault(faults::cut_power)),
-    row("wrong-clock", 8, &[], Kind::Fault(faults::start_with_wrong_clock)),
+    // As in Kafka, a cleaner whose clock is ahead keeps tombstones until that time. A return would wait for their expiry.
+    row("wrong-clock", 8, &["!short-tombstones"], Kind::Fault(faults::start_with_wrong_clock)),
     row("stop", 6, &[], Kind::Fault(faults::stop)),
     row("pause", 15, &[], Kind::Fault(faults::pause)),
     row("isolate", 10, SEVERAL, Kind::Fault(faults::isolate)),
