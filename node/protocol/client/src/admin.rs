@@ -20,8 +20,8 @@ use flowstone_wire::messages::offset_commit_request::{
 use flowstone_wire::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use flowstone_wire::messages::{
     CreateAclsRequest, CreatePartitionsRequest, CreateTopicsRequest, DescribeAclsRequest,
-    DescribeConfigsRequest, GroupId, IncrementalAlterConfigsRequest, ListGroupsRequest,
-    OffsetCommitRequest, OffsetFetchRequest,
+    DescribeConfigsRequest, GroupId, IncrementalAlterConfigsRequest, OffsetCommitRequest,
+    OffsetFetchRequest,
 };
 use flowstone_wire::{ErrorCode, string, topic_name};
 
@@ -79,19 +79,6 @@ pub struct Committed {
     pub offset: i64,
     /// The consumer's text.
     pub metadata: String,
-}
-
-/// A group as its coordinator lists it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ListedGroup {
-    /// Its id.
-    pub name: String,
-    /// Such as `consumer` or `connect`.
-    pub protocol_type: String,
-    /// Whether it is a share group.
-    pub is_share: bool,
-    /// A coordinator takes no offsets for a group with members.
-    pub has_members: bool,
 }
 
 /// What messages call a resource of this type.
@@ -405,19 +392,6 @@ impl<N: Network> Cluster<N> {
                 it.error_message.as_deref(),
             )
         })
-    }
-
-    /// The groups that one broker coordinates.
-    pub async fn groups_of(&mut self, broker: i32) -> Result<Vec<ListedGroup>, Error> {
-        let response = self.call(broker, |_| ListGroupsRequest::default()).await?;
-        check(|| format!("groups of broker {broker}"), response.error_code, None)?;
-        let groups = response.groups.iter().map(|it| ListedGroup {
-            name: it.group_id.to_string(),
-            protocol_type: it.protocol_type.to_string(),
-            is_share: it.group_type.eq_ignore_ascii_case("share"),
-            has_members: !matches!(it.group_state.as_str(), "Empty" | "Dead"),
-        });
-        Ok(groups.collect())
     }
 
     /// All committed offsets of a group.

@@ -45,6 +45,8 @@ pub struct Cluster<N: Network> {
     topics: BTreeMap<String, Topic>,
     /// When the brokers were last asked for all or some topics.
     learned: BTreeMap<String, Instant>,
+    /// When a listing of groups was last denied the layout of `__consumer_offsets`.
+    pub(crate) offsets_denied_at: Option<Instant>,
 }
 
 impl<N: Network> Cluster<N> {
@@ -70,6 +72,7 @@ impl<N: Network> Cluster<N> {
             is_restoring: false,
             topics: BTreeMap::new(),
             learned: BTreeMap::new(),
+            offsets_denied_at: None,
         })
     }
 

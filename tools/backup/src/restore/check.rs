@@ -247,11 +247,6 @@ impl<'a, N: Network> Target<'a, N> {
 
 /// The groups with members. A coordinator takes no offsets for them.
 async fn active_groups(cluster: &mut Cluster<impl Network>) -> Result<Vec<String>, Error> {
-    // The metadata has a dead broker until its session has expired.
-    cluster.refresh(Some(&[])).await?;
-    let mut listed = Vec::new();
-    for broker in cluster.brokers.keys().copied().collect::<Vec<_>>() {
-        listed.extend(cluster.groups_of(broker).await?);
-    }
+    let listed = cluster.groups().await.complete()?;
     Ok(listed.into_iter().filter(|it| it.has_members).map(|it| it.name).collect())
 }

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flowstone_client::{Acl, Cluster, Committed, Error, Lineage, Network, TopicConfigs, check};
+use flowstone_client::{
+    Acl, Cluster, Committed, Error, Lineage, ListedGroup, Listing, Network, TopicConfigs, check,
+};
 use flowstone_config::TopicTiering;
 use flowstone_types::{AclPermission, AclResource};
 use flowstone_wire::messages::MetadataRequest;
@@ -176,31 +178,27 @@ pub async fn groups(
     generations: &Generations,
     now: i64,
 ) -> Result<(), Error> {
-    let brokers: Vec<i32> = cluster.brokers.keys().copied().collect();
-    let mut result = Ok(());
-    for broker in brokers {
-        result = result.and(groups_of(cluster, broker, writer, generations, now).await);
+    let Listing { groups, failure } = cluster.groups().await;
+    let mut result = failure.map_or(Ok(()), Err);
+    for (broker, groups) in groups {
+        result = result.and(offsets_of(cluster, (broker, groups), writer, generations, now).await);
     }
     result?;
-    // No broker lists the groups of a partition that has no leader.
-    if let Some(offsets) = cluster.topics().get("__consumer_offsets") {
-        offsets.by_leader(&offsets.indices())?;
-    }
     for generation in generations.values() {
         writer.forget_group_offsets(*generation, now);
     }
     Ok(())
 }
 
-async fn groups_of(
+async fn offsets_of(
     cluster: &mut Cluster<impl Network>,
-    broker: i32,
+    (broker, groups): (i32, Vec<ListedGroup>),
     writer: &mut Writer,
     generations: &Generations,
     now: i64,
 ) -> Result<(), Error> {
     let mut result = Ok(());
-    for group in cluster.groups_of(broker).await?.into_iter().map(|it| it.name) {
+    for group in groups.into_iter().map(|it| it.name) {
         let offsets = match cluster.group_offsets(broker, &group).await {
             // A share group, or a group that was just deleted.
             Err(error) if error.is(ErrorCode::GroupIdNotFound) => continue,

@@ -116,11 +116,8 @@ impl Agreed {
         if gone.is_empty() {
             return Ok(());
         }
-        target.refresh(Some(&[])).await?;
-        for broker in target.brokers.keys().copied().collect::<Vec<_>>() {
-            for group in target.groups_of(broker).await? {
-                gone.remove(&group.name);
-            }
+        for group in target.groups().await.complete()? {
+            gone.remove(&group.name);
         }
         self.forget(&gone);
         Ok(())

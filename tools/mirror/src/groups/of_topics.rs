@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use flowstone_client::{
     Cluster, Committed, Error, GroupOffsets, ListedGroup, Network, Topic, check,
 };
-use flowstone_types::CONSUMER_OFFSETS;
 use flowstone_wire::ErrorCode;
 
 use super::requests;
@@ -19,11 +18,6 @@ pub async fn groups_in(
     topic: &str,
 ) -> Result<Vec<(ListedGroup, GroupOffsets)>, Error> {
     let read = async |cluster: &mut Cluster<_>| {
-        cluster.refresh(None).await?;
-        // No broker lists the groups of a partition that has no leader.
-        if let Some(offsets) = cluster.topics().get(CONSUMER_OFFSETS) {
-            offsets.by_leader(&offsets.indices())?;
-        }
         let (mut groups, failure) = requests::groups(cluster, |_| true).await;
         groups.retain_mut(|(_, offsets)| {
             offsets.retain(|name, _| name.0 == topic);

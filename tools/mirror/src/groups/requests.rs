@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use flowstone_client::{Cluster, Committed, Configs, Error, GroupOffsets, ListedGroup, Network};
+use flowstone_client::{
+    Cluster, Committed, Configs, Error, GroupOffsets, ListedGroup, Listing, Network,
+};
 use flowstone_wire::ErrorCode;
 
 use crate::mark::Mark;
@@ -14,10 +16,9 @@ pub async fn groups(
     is_wanted: impl Fn(&str) -> bool,
 ) -> (Vec<(ListedGroup, GroupOffsets)>, Option<Error>) {
     let mut all = Vec::new();
-    let mut failure = cluster.refresh(Some(&[])).await.err();
-    for broker in cluster.brokers.keys().copied().collect::<Vec<_>>() {
-        let groups = cluster.groups_of(broker).await.map_err(|error| failure = Some(error));
-        for group in groups.into_iter().flatten().filter(|it| is_wanted(&it.name)) {
+    let Listing { groups, mut failure } = cluster.groups().await;
+    for (broker, groups) in groups {
+        for group in groups.into_iter().filter(|it| is_wanted(&it.name)) {
             match offsets(cluster, broker, &group.name, group.is_share).await {
                 Ok(offsets) => all.push((group, offsets)),
                 Err(error) if failure.insert(error.clone()).ends_connection() => break,
