@@ -23,6 +23,7 @@ use crate::copied_acls::CopiedAcls;
 use crate::flow::{Clients, Flow, RETRY_AFTER, STOPPED_FOR};
 use crate::groups::following;
 use crate::mark::WITH_ACLS;
+use crate::progress::has_progress;
 use crate::rights::missing_operation;
 use crate::state::{Partition, State};
 use crate::survey::{Step, Surveyed};
@@ -95,49 +96,93 @@ impl<N: Network + Clone> Flow<N> {
         }
     }
 
-    /// Brings revocations and DENYs to the mirror topics that are not `copied`: their sources are deleted, or are refused.
+    /// Brings revocations and DENYs to the copies that are not `copied`: their sources are deleted, or are refused.
     async fn narrow_acls(
         &self,
         clients: &mut Clients<N>,
         copied: &BTreeSet<&String>,
     ) -> Result<(), Error> {
-        if self.config.mode != Mode::Exact {
-            return Ok(());
-        }
-        let (source, target) = &mut *clients;
-        source.refresh(Some(&[])).await?;
-        let is_own =
+        let is_wanted =
             |it: &String| !copied.contains(it) && self.own_share().has(&self.name_in_source(it), 0);
-        let mut topics = Vec::new();
-        for (copy, state, mark) in self.marks_in(target, is_own).await? {
+        let copies = match self.config.mode {
+            Mode::Exact => self.marked_copies(clients, is_wanted).await?,
+            Mode::Copy => Box::pin(self.listed_copies(&mut clients.1, is_wanted)).await?,
+        };
+        let topics = copies.into_iter().map(|(copy, source_id)| {
+            let source = self.name_in_source(&copy);
+            Copying {
+                is_protected: self.host.rule_for(&source, false) != Ok(None),
+                is_writable: self.config.mode == Mode::Copy,
+                // The configs of that source are not read, so it may be tiered.
+                is_source_tiered: true,
+                scope: Scope::Narrowing,
+                source,
+                source_id,
+                copy,
+                ..Copying::default()
+            }
+        });
+        self.change_acls(clients, topics.collect(), true).await
+    }
+
+    /// `mode = exact`: the wanted mirror topics of this flow, each with the id of its source's topic.
+    async fn marked_copies(
+        &self,
+        (source, target): &mut Clients<N>,
+        is_wanted: impl Fn(&String) -> bool,
+    ) -> Result<Vec<(String, String)>, Error> {
+        source.refresh(Some(&[])).await?;
+        let mut copies = Vec::new();
+        for (copy, state, mark) in self.marks_in(target, is_wanted).await? {
             let is_copy = state == MirrorState::Following && mark.stage.is_none();
             // The ACLs that are removed with a promoted topic stay in the cluster to which the clients will return.
             if is_copy && !mark.is_original && mark.cluster() == source.id.as_deref() {
-                let source = self.name_in_source(&copy);
-                let scope = Scope::Narrowing;
-                let is_protected = self.host.rule_for(&source, false) != Ok(None);
-                let source_id = mark.origin.rsplit('/').next().unwrap_or_default().to_owned();
-                // The configs of that source are not read, so it may be tiered.
-                let copying = Copying { is_source_tiered: true, ..Copying::default() };
-                topics.push(Copying { source, source_id, copy, scope, is_protected, ..copying });
+                copies.push((copy, mark.origin.rsplit('/').next().unwrap_or_default().to_owned()));
             }
         }
-        self.change_acls(clients, topics, true).await
+        Ok(copies)
     }
 
-    /// Gives these topics their ACLs before the mirror writes to them. A refusal is only a warning.
+    /// The same for `mode = copy`, which has no marks. Only a topic with listed ACLs counts: any other may be an original.
+    async fn listed_copies(
+        &self,
+        target: &mut Cluster<N>,
+        is_wanted: impl Fn(&String) -> bool,
+    ) -> Result<Vec<(String, String)>, Error> {
+        target.refresh(None).await?;
+        let names = self.selected_in(target).into_iter().filter(is_wanted);
+        let ids: Vec<(String, String)> =
+            names.map(|name| (target.topics()[&name].id.to_string(), name)).collect();
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let stored = self.copied_acls(target).await?;
+        let listed = ids.into_iter().filter_map(|(id, copy)| {
+            let source_id = stored.get(&copy)?.source_ids.first()?.clone();
+            Some((id, copy, source_id))
+        });
+        let mut listed: Vec<_> = listed.collect();
+        if !listed.is_empty() {
+            // The flows of all sources share the list. Only the progress tells which of them has written a topic.
+            let progress = self.progress_so_far(target).await?;
+            listed.retain(|(id, copy, _)| has_progress(&progress, &self.name_in_source(copy), id));
+        }
+        Ok(listed.into_iter().map(|(_, copy, source_id)| (copy, source_id)).collect())
+    }
+
+    /// Gives these topics their ACLs before the mirror writes to them. A refusal is logged and returned.
     pub(crate) async fn prepare_acls(
         &self,
         clients: &mut Clients<N>,
         topics: &[&Surveyed],
-    ) -> Result<(), Error> {
+    ) -> Result<Option<Error>, Error> {
         let topics = topics.iter().filter_map(|it| it.copying()).collect();
         match Box::pin(self.change_acls(clients, topics, false)).await {
             Err(error) if !error.may_pass() => {
                 self.warn(format_args!("ACLs are not copied: {error}"));
-                Ok(())
+                Ok(Some(error))
             }
-            changed => changed,
+            changed => changed.map(|()| None),
         }
     }
 

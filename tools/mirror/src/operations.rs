@@ -184,7 +184,7 @@ impl<N: Network + Clone> Flow<N> {
     }
 
     /// The topics of the target whose sources this flow would select, and the fork topics of such topics.
-    fn selected_in(&self, target: &Cluster<N>) -> Vec<String> {
+    pub(crate) fn selected_in(&self, target: &Cluster<N>) -> Vec<String> {
         let is_selected = |name: &&String| {
             let name = original_of_fork(name).unwrap_or(name);
             !self.config.policy.is_internal(name)

@@ -21,6 +21,14 @@ pub(crate) type Changes = BTreeMap<Name, Option<Progress>>;
 #[derive(Clone, Default)]
 pub(crate) struct ProgressReader(BTreeMap<i32, i64>);
 
+/// Whether the flow has written records of a topic of the source to the target's topic with this id. MirrorMaker 2 stores no ids.
+pub(crate) fn has_progress(all: &Changes, source: &str, target_id: &str) -> bool {
+    let of_topic = all.range((source.to_owned(), 0)..=(source.to_owned(), i32::MAX));
+    of_topic
+        .flat_map(|it| it.1)
+        .any(|it| it.topic_ids.as_ref().is_none_or(|ids| ids.1 == target_id))
+}
+
 impl Surveyed {
     /// The ids of both topics, as the progress has them.
     pub(crate) fn topic_ids(&self) -> (String, String) {

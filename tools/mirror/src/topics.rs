@@ -96,14 +96,21 @@ impl<N: Network + Clone> Flow<N> {
     async fn prepare_all(&self, clients: &mut Clients<N>, topics: &[Rc<Surveyed>]) {
         let new = topics.iter().filter(|it| it.step == Step::Create && !it.revives());
         let new: Vec<_> = new.map(Rc::as_ref).collect();
-        if let Err(error) = self.prepare_acls(clients, &new).await {
-            self.warn(error);
-            return self.change(|state| state.is_stale = true);
-        }
+        let mut open = match Box::pin(self.close_new_copies(clients, &new)).await {
+            Ok(open) => open,
+            Err(error) => {
+                self.warn(error);
+                return self.change(|state| state.is_stale = true);
+            }
+        };
         let mut refused = BTreeMap::new();
         for topic in topics {
             let name = &topic.source.name;
-            let why = match self.prepare(clients, topic).await {
+            let prepared = match open.remove(name) {
+                Some(why) => Err(Error::Invalid(why)),
+                None => self.prepare(clients, topic).await,
+            };
+            let why = match prepared {
                 Ok(()) => continue,
                 Err(error)
                     if error.may_pass() || DONE_BY_ANOTHER.iter().any(|it| error.is(*it)) =>

@@ -1,4 +1,7 @@
 //! Finds the topics that ACLs restrict in the source, and whose copies everybody could read.
+//!
+//! Each opening refuses a new copy, although a target with OPA looks like an open one. The mirror copies no ACL in any of
+//! these cases, so `sync.topic.acls.enabled = false` costs a safe target nothing.
 
 use flowstone_client::{Cluster, Error, Network};
 
@@ -10,7 +13,7 @@ use crate::rights::{allows_any_name, has_every_operation, may_change_acls, unles
 use crate::survey::Surveyed;
 
 /// Why a target may let everybody read a copy.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 enum Opening {
     /// It answers `SECURITY_DISABLED`. So does a cluster whose authorizer has no ACLs.
     NoAuthorizer,
@@ -20,11 +23,12 @@ enum Opening {
     HidesAcls,
     /// It allows everyone where it has no ACL, and the source hides the ACLs that the copy needs.
     GetsNoAcls,
+    /// The mirror has the permissions, but its attempt to create the ACLs has failed.
+    Failed(Error),
 }
 
 impl Opening {
-    /// A flow that `copies_restricted` topics already shows that its operator trusts the target.
-    fn evidence(self, [source, target]: [&str; 2], copies_restricted: bool) -> Evidence {
+    fn reason(&self, [source, target]: [&str; 2]) -> String {
         let cause = match self {
             Self::NoAuthorizer => format!("{target} has no authorizer with ACLs. Give it one"),
             Self::RefusesAcls => format!(
@@ -36,15 +40,13 @@ impl Opening {
             Self::GetsNoAcls => format!(
                 "{target} may allow everyone, and the mirror may not read the ACLs of {source}. Allow it Describe on the cluster {source}"
             ),
+            Self::Failed(error) => format!(
+                "{target} allows everyone on a topic without ACLs, and the mirror could not create them: {error}"
+            ),
         };
-        let why = format!(
+        format!(
             "ACLs restrict the topic in {source}, but everybody could read its copy. {cause}. If the copy is protected in another way, or may be open, set sync.topic.acls.enabled = false"
-        );
-        match self {
-            Self::RefusesAcls => Evidence::Certain(why),
-            Self::HidesAcls if !copies_restricted => Evidence::Certain(why),
-            Self::HidesAcls | Self::NoAuthorizer | Self::GetsNoAcls => Evidence::Possible(why),
-        }
+        )
     }
 }
 
@@ -56,33 +58,29 @@ impl<N: Network + Clone> Flow<N> {
         topics: &[Surveyed],
     ) -> Result<Vec<Danger>, Error> {
         let topics: Vec<&Surveyed> = topics.iter().filter(|it| self.is_guarded(it)).collect();
-        Box::pin(self.exposures(clients, &topics, &[])).await
+        Ok(Box::pin(self.exposure(clients, &topics, None)).await?.into_iter().collect())
     }
 
-    /// The dangers of the `new` topics, beside the `running` ones.
-    pub(super) async fn exposures(
+    /// The danger of the `new` topics. `failure` is why the mirror has just failed to create their ACLs.
+    pub(super) async fn exposure(
         &self,
         (source, target): &mut Clients<N>,
         new: &[&Surveyed],
-        running: &[&Surveyed],
-    ) -> Result<Vec<Danger>, Error> {
+        failure: Option<Error>,
+    ) -> Result<Option<Danger>, Error> {
         // A field rule is there to give the copy other readers.
         let mut topics: Vec<_> = new.iter().copied().filter(|it| it.rule.is_none()).collect();
         if topics.is_empty() || self.config.every.acls.is_none() {
-            return Ok(Vec::new());
+            return Ok(None);
         }
         let ours = unless_refused(read_acls(source).await.map(Some))?;
-        let is_restricted = |it: &&Surveyed| {
-            it.rule.is_none()
-                && ours.as_ref().is_none_or(|ours| ours.refuses_readers(&it.source.name))
-        };
-        topics.retain(is_restricted);
+        topics.retain(|it| ours.as_ref().is_none_or(|ours| ours.refuses_readers(&it.source.name)));
         if topics.is_empty() {
-            return Ok(Vec::new());
+            return Ok(None);
         }
         let theirs = unless_refused(read_acls(target).await.map(Some))?;
-        let Some(opening) = opening(target, theirs.as_ref(), ours.is_some()).await? else {
-            return Ok(Vec::new());
+        let Some(opening) = opening(target, theirs.as_ref(), ours.is_some(), failure).await? else {
+            return Ok(None);
         };
         let mut exposed = Vec::new();
         for topic in topics {
@@ -94,8 +92,7 @@ impl<N: Network + Clone> Flow<N> {
             }
         }
         let aliases = [&*self.config.source.alias, &*self.config.target.alias];
-        let evidence = opening.evidence(aliases, running.iter().any(is_restricted));
-        Ok(Danger::of(names(&exposed), evidence).into_iter().collect())
+        Ok(Danger::of(names(&exposed), Evidence::Certain(opening.reason(aliases))))
     }
 }
 
@@ -104,6 +101,7 @@ async fn opening(
     target: &mut Cluster<impl Network>,
     acls: Option<&ClusterAcls>,
     knows_source: bool,
+    failure: Option<Error>,
 ) -> Result<Option<Opening>, Error> {
     Ok(match acls {
         Some(acls) if !acls.has_authorizer => Some(Opening::NoAuthorizer),
@@ -111,7 +109,8 @@ async fn opening(
         None if !allows_any_name(target).await? => None,
         _ if !knows_source => Some(Opening::GetsNoAcls),
         None => Some(Opening::HidesAcls),
-        Some(_) => (!may_change_acls(target).await?).then_some(Opening::RefusesAcls),
+        Some(_) if !may_change_acls(target).await? => Some(Opening::RefusesAcls),
+        Some(_) => failure.map(Opening::Failed),
     })
 }
 

@@ -63,6 +63,24 @@ impl<N: Network + Clone> Flow<N> {
         refusal
     }
 
+    /// Creates the ACLs of the copies that the target lacks. Returns why a topic must not be created, by its name in the source.
+    pub(crate) async fn close_new_copies(
+        &self,
+        clients: &mut Clients<N>,
+        new: &[&Surveyed],
+    ) -> Result<BTreeMap<String, String>, Error> {
+        let Some(failure) = self.prepare_acls(clients, new).await? else {
+            return Ok(BTreeMap::new());
+        };
+        let guarded: Vec<&Surveyed> =
+            new.iter().copied().filter(|it| self.is_guarded(it)).collect();
+        let Some(danger) = Box::pin(self.exposure(clients, &guarded, Some(failure))).await? else {
+            return Ok(BTreeMap::new());
+        };
+        let why = danger.evidence.to_string();
+        Ok(danger.topics.into_iter().map(|topic| (topic, why.clone())).collect())
+    }
+
     /// Whether the mirror would copy the topic. Heartbeats tell nothing.
     fn is_guarded(&self, topic: &Surveyed) -> bool {
         let is_heartbeats =
@@ -80,7 +98,7 @@ impl<N: Network + Clone> Flow<N> {
         // Reading the progress takes long, and most flows have no danger.
         if self.config.mode == Mode::Copy
             && !due.iter().any(|it| self.host.may_expose(&it.source.name))
-            && self.dangers_of_new(clients, due, &[]).await.is_empty()
+            && self.dangers_of_new(clients, due).await.is_empty()
         {
             return Vec::new();
         }
@@ -91,20 +109,19 @@ impl<N: Network + Clone> Flow<N> {
         self.verdicts.borrow_mut().has_begun |= !copied.is_empty();
         let is_copied = |it: &&Surveyed| copied.contains_key(&it.source.name);
         let new: Vec<&Surveyed> = due.iter().copied().filter(|it| !is_copied(it)).collect();
-        let running: Vec<&Surveyed> = all.iter().copied().filter(is_copied).collect();
-        let mut dangers = self.dangers_of_new(clients, &new, &running).await;
+        let mut dangers = self.dangers_of_new(clients, &new).await;
         dangers.extend(self.misspelt_paths(&mut clients.0, all, due, &copied).await);
         dangers
     }
 
-    async fn dangers_of_new(
-        &self,
-        clients: &mut Clients<N>,
-        new: &[&Surveyed],
-        running: &[&Surveyed],
-    ) -> Vec<Danger> {
-        let exposures = Box::pin(self.exposures(clients, new, running)).await;
-        let mut dangers = exposures.unwrap_or_else(|error| unchecked(new, error));
+    async fn dangers_of_new(&self, clients: &mut Clients<N>, new: &[&Surveyed]) -> Vec<Danger> {
+        // An original that gets its later records back is no new copy, and keeps its own readers.
+        let copies: Vec<&Surveyed> =
+            new.iter().copied().filter(|it| !(it.returns && it.target.is_some())).collect();
+        let mut dangers = match Box::pin(self.exposure(clients, &copies, None)).await {
+            Ok(danger) => danger.into_iter().collect(),
+            Err(error) => unchecked(&copies, error),
+        };
         match Box::pin(self.wrong_schemas(clients, &names(new))).await {
             Ok(danger) => dangers.extend(danger),
             Err(error) if error.may_pass() => dangers.extend(unchecked(new, error)),

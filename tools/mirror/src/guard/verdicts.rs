@@ -48,9 +48,15 @@ impl fmt::Display for Danger {
         if !others.is_empty() {
             write!(f, " and {} more", others.len())?;
         }
-        match &self.evidence {
-            Evidence::Certain(why) | Evidence::Possible(why) => write!(f, ": {why}"),
-            Evidence::Missing(error) => write!(f, ": {error}"),
+        write!(f, ": {}", self.evidence)
+    }
+}
+
+impl fmt::Display for Evidence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Certain(why) | Self::Possible(why) => f.write_str(why),
+            Self::Missing(error) => write!(f, "{error}"),
         }
     }
 }
