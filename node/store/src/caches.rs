@@ -36,6 +36,14 @@ const READS_SHARE: usize = 4;
 /// Commits evict records each time they have added one in this many bytes of the memory.
 const GROWTH_SHARE: usize = 4096;
 
+/// Names an open file of a segment. A segment may be open both with and without direct I/O.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct FileKey {
+    pub log: u64,
+    base: Offset,
+    direct: bool,
+}
+
 impl Shard {
     /// Notes that a commit or a copy has added up to `bytes` to the records in memory.
     pub fn cache_has_grown(&self, bytes: usize) {
@@ -76,9 +84,35 @@ impl Shard {
         base: Offset,
         create: bool,
     ) -> Result<File, StorageError> {
-        let key = (log.id, base);
         let direct = self.config.direct_io && !log.state.borrow().writer.is_cached();
-        if let Some(file) = self.files.borrow_mut().get(key).filter(|it| it.is_direct() == direct) {
+        self.open_file(log, base, create, direct).await
+    }
+
+    /// Opens a segment's file for a read that ends at the position `end`. Bytes that have left the page cache are read with
+    /// direct I/O, which saves a copy and evicts no newer records. The newest bytes leave last, so the read's last byte decides.
+    pub async fn file_for_read(
+        &self,
+        log: &OpenLog,
+        base: Offset,
+        end: u64,
+    ) -> Result<File, StorageError> {
+        let file = self.file(log, base, false).await?;
+        let has_choice = self.config.direct_io && !file.is_direct();
+        if has_choice && file.is_evicted(end.saturating_sub(1)).await {
+            return self.open_file(log, base, false, true).await;
+        }
+        Ok(file)
+    }
+
+    async fn open_file(
+        &self,
+        log: &OpenLog,
+        base: Offset,
+        create: bool,
+        direct: bool,
+    ) -> Result<File, StorageError> {
+        let key = FileKey { log: log.id, base, direct };
+        if let Some(file) = self.files.borrow_mut().get(key) {
             return Ok(file.clone());
         }
         let path = log.log_path(base);
@@ -101,7 +135,9 @@ impl Shard {
 
     /// Drops a segment's file, indexes and cached reads from the caches.
     pub fn forget_file(&self, log: u64, base: Offset) {
-        self.files.borrow_mut().remove((log, base));
+        for direct in [false, true] {
+            self.files.borrow_mut().remove(FileKey { log, base, direct });
+        }
         self.indexes.borrow_mut().remove((log, base));
         self.reads.borrow_mut().forget(log, Some(base));
     }
@@ -115,7 +151,7 @@ impl Shard {
     /// As `forget_segments`, for the segments with these base offsets.
     pub fn forget_between(&self, log: u64, bases: &Range<Offset>) {
         let goes = |(owner, at): &(u64, Offset)| *owner == log && bases.contains(at);
-        self.files.borrow_mut().forget(goes);
+        self.files.borrow_mut().forget(|file| goes(&(file.log, file.base)));
         self.indexes.borrow_mut().forget(goes);
         self.cursors.borrow_mut().forget(|(owner, _)| *owner == log);
         self.reads.borrow_mut().forget(log, None);
@@ -123,7 +159,7 @@ impl Shard {
 
     /// Drops everything that is cached for a log.
     pub fn forget_log(&self, log: u64) {
-        self.files.borrow_mut().forget(|(owner, _)| *owner == log);
+        self.files.borrow_mut().forget(|file| file.log == log);
         self.indexes.borrow_mut().forget(|(owner, _)| *owner == log);
         self.cursors.borrow_mut().forget(|(owner, _)| *owner == log);
         self.reads.borrow_mut().forget(log, None);

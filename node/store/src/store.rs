@@ -9,7 +9,7 @@ use flowstone_runtime::{File, local, now};
 use flowstone_types::{Instant, Offset, PartitionId, Uuid};
 
 use crate::ahead::{CURSORS_MAX, Cursor};
-use crate::caches::{FILLED_EIGHTHS, INDEXES_SHARE};
+use crate::caches::{FILLED_EIGHTHS, FileKey, INDEXES_SHARE};
 use crate::changed::LogSet;
 use crate::commit::{CommitStats, Committer};
 use crate::config::StoreConfig;
@@ -67,7 +67,7 @@ pub(crate) struct Shard {
     /// Logs that wait for their turn to be opened. Sending on a log's channel lets that log go
     /// first.
     pub to_open: RefCell<BTreeMap<PartitionId, local::Sender<()>>>,
-    pub files: RefCell<Lru<(u64, Offset), File>>,
+    pub files: RefCell<Lru<FileKey, File>>,
     pub tails: RefCell<Tails>,
     /// The shard's memory now. See [`Store::set_memory`].
     pub memory_bytes: Cell<usize>,

@@ -69,6 +69,12 @@ impl File {
         each!(&self.0, file => file.is_direct())
     }
 
+    /// Whether the page cache lacks the byte at `offset`. The file must not have O_DIRECT.
+    pub async fn is_evicted(&self, offset: u64) -> bool {
+        assert!(!self.is_direct(), "a direct read does not use the page cache");
+        each!(&self.0, file => file.is_evicted(offset).await)
+    }
+
     /// fdatasync: puts the data, and what is needed to read it again, on stable storage.
     pub async fn datasync(&self) -> io::Result<()> {
         each!(&self.0, file => file.datasync().await)

@@ -164,7 +164,7 @@ fn use_files_at(log: &Rc<OpenLog>, to: usize, path: &Path) {
     log.release_space();
     log.committer().forget(log);
     log.disk().write_back.forget(log);
-    log.shard.files.borrow_mut().forget(|(id, _)| *id == log.id);
+    log.shard.files.borrow_mut().forget(|file| file.log == log.id);
     let waiting = {
         let mut state = log.state.borrow_mut();
         state.writer.moved(turn_began());

@@ -79,6 +79,10 @@ impl File {
         self.0.is_direct
     }
 
+    pub(crate) async fn is_evicted(&self, offset: u64) -> bool {
+        super::page_cache::is_evicted(self, offset).await
+    }
+
     pub(super) fn disk(&self) -> usize {
         self.0.disk
     }

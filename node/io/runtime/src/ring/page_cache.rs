@@ -1,16 +1,17 @@
-//! Writes to the page cache, for many files with one turn of another thread.
+//! Calls to the page cache that other threads make. One turn of a thread writes to many files.
 //!
 //! io_uring would do these writes badly. It gives each of them to a kernel worker on ext4, and on
 //! XFS whenever the file's time changes. So a request for a hundred partitions would wake up to a
 //! hundred workers. The workers also queue writes by a hash of the inode, so a write that waits for
 //! dirty pages can hold up a direct write of another file.
 
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::OwnedFd;
 
 use bytes::Bytes;
+use rustix::io::{Errno, ReadWriteFlags};
 
-use super::disks::disks;
+use super::disks::{Lane, disks};
 use super::file::File;
 
 /// Performs the writes in their order. All files are on one disk.
@@ -46,9 +47,23 @@ fn write_all(fd: &OwnedFd, parts: &[Bytes], mut offset: u64) -> io::Result<()> {
                 offset += written as u64;
                 IoSlice::advance_slices(&mut left, written);
             }
-            Err(rustix::io::Errno::INTR) => {}
+            Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
     }
     Ok(())
+}
+
+/// Whether a read of the byte at `offset` would wait for the drive. A file system that does not know RWF_NOWAIT says no.
+///
+/// io_uring cannot ask this, because its workers ignore that flag. The shard cannot either: newer kernels begin to read the
+/// missing page, and may wait for a place in the device's queue.
+pub(super) async fn is_evicted(file: &File, offset: u64) -> bool {
+    let fd = file.shared_fd();
+    let ask = move || {
+        let mut byte = [0];
+        let vectors = &mut [IoSliceMut::new(&mut byte)];
+        rustix::io::preadv2(&fd, vectors, offset, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN)
+    };
+    Lane { disk: file.disk(), is_transfer: true }.threads().ask(ask).await
 }

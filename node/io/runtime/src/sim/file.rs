@@ -105,6 +105,12 @@ impl File {
         self.0.options.direct
     }
 
+    /// As `crate::File::is_evicted`. Each second page counts as evicted, so that readers take both ways.
+    pub fn is_evicted(&self, offset: u64) -> impl Future<Output = bool> {
+        let page = offset / PAGE_BYTES as u64;
+        std::future::ready((self.0.inode + page).is_multiple_of(2))
+    }
+
     /// As `crate::File::datasync`. It does the same as `sync`, because only the metadata that is needed to read
     /// the data is simulated.
     pub async fn datasync(&self) -> io::Result<()> {

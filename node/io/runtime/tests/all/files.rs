@@ -74,6 +74,34 @@ fn each_write_to_the_page_cache_has_its_own_result() {
 }
 
 #[test]
+fn bytes_are_evicted_only_after_they_have_left_the_page_cache() {
+    const BYTES: u64 = 16 << 20;
+    on_one_shard(|| async {
+        let folder = Folder::new("evicted");
+        let kind = fs::space(folder.path()).await.unwrap().kind;
+        if !["ext4", "xfs"].contains(&kind) {
+            skipped(&format!("{kind} may not know RWF_NOWAIT"));
+            return;
+        }
+        let path = folder.join("file");
+        let file = File::open(&path, NEW).await.unwrap();
+        file.write_at(vec![pattern(1, BYTES as usize).into()], 0).await.unwrap();
+        assert!(!file.is_evicted(BYTES - 1).await);
+        assert!(!file.is_evicted(BYTES).await, "nothing is read past the end");
+
+        file.sync().await.unwrap();
+        let other = std::fs::File::open(&path).unwrap();
+        rustix::fs::fadvise(other, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        // A fast drive may deliver a page before the kernel looks at it again.
+        let mut evicted = 0;
+        for mib in 1..BYTES >> 20 {
+            evicted += usize::from(file.is_evicted(mib << 20).await);
+        }
+        assert!(evicted > 0);
+    });
+}
+
+#[test]
 fn buffered_files_take_any_bytes() {
     on_one_shard(|| async {
         let folder = Folder::new("buffered");
