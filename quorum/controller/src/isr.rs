@@ -16,7 +16,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use flowstone_metadata::Partition;
 use flowstone_metadata::records::PartitionChangeRecord;
-use flowstone_types::{LeaderEpoch, NodeId, PartitionId};
+use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId};
 
 /// The change of one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,6 +31,8 @@ pub struct IsrAlteration {
     pub isr: Vec<(NodeId, Option<i64>)>,
     /// Whether the leader still has to recover from an unclean election.
     pub recovering: bool,
+    /// Where the leader's log ended at that election, if groups must not continue beyond it.
+    pub recovered_end: Option<Offset>,
     /// Set if the leader answers the request to hand over. The ISR then stays as it is.
     pub hand_over: Option<HandOver>,
 }
@@ -102,7 +104,13 @@ impl Active {
             let mut change = Change::new(self, id, before, rules, Mover::Nobody);
             change.isr = alteration.isr.iter().map(|(id, _)| *id).collect();
             change.recovering = alteration.recovering;
-            change.build()
+            let mut record = change.build();
+            if let (Some(record), Some(end)) = (&mut record, alteration.recovered_end)
+                && before.recovering
+            {
+                before.add_end_of_present_leader(end, &mut record.unknown_tags);
+            }
+            record
         };
         let after = match &record {
             Some(record) => {

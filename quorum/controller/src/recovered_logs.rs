@@ -2,6 +2,9 @@
 //! [where its log ends](flowstone_metadata::RecoveredEnd).
 //!
 //! Invariant: the end is in the record of the election. So no coordinator knows the new leader epoch without it.
+//!
+//! An unclean election may choose a replica without a report. That leader tells its end when it has recovered (`isr.rs`), and
+//! coordinators wait for that.
 
 use crate::Decision;
 use crate::active::Active;

@@ -1,4 +1,4 @@
-//! Where the log of a partition ended when a leader took over after a crash.
+//! Where the log of a partition ended when a leader took over after a crash, or by an unclean election.
 //!
 //! A power failure can remove the end of a log that is not flushed, but groups keep their offsets. New records then get offsets that
 //! a group has already passed. With these ends, a coordinator lowers such an offset.
@@ -50,9 +50,20 @@ impl Partition {
 
     /// Adds the field to the `tags` of a change that elects a leader whose recovered log ends at `end`.
     pub fn add_recovered_end(&self, end: Offset, tags: &mut UnknownTags) {
+        self.add(RecoveredEnd { leader_epoch: LeaderEpoch(self.leader_epoch.0 + 1), end }, tags);
+    }
+
+    /// The same for a later change, if the present leader's log ended at `end` when it was elected. An end from the election stays.
+    pub fn add_end_of_present_leader(&self, end: Offset, tags: &mut UnknownTags) {
+        if self.recovered_ends.last().is_none_or(|it| it.leader_epoch < self.leader_epoch) {
+            self.add(RecoveredEnd { leader_epoch: self.leader_epoch, end }, tags);
+        }
+    }
+
+    fn add(&self, new: RecoveredEnd, tags: &mut UnknownTags) {
         let mut ends: Vec<_> =
-            self.recovered_ends.iter().copied().filter(|it| it.end < end).collect();
-        ends.push(RecoveredEnd { leader_epoch: LeaderEpoch(self.leader_epoch.0 + 1), end });
+            self.recovered_ends.iter().copied().filter(|it| it.end < new.end).collect();
+        ends.push(new);
         write(&ends[ends.len().saturating_sub(RECOVERED_ENDS_MAX)..], tags);
     }
 }
@@ -106,6 +117,20 @@ mod tests {
         let limits = [0, 1, 2, 3, 4].map(|epoch| partition.recovered_end_after(LeaderEpoch(epoch)));
         let limits = limits.map(|limit| limit.map(|it| it.0));
         assert_eq!(limits, [Some(100), Some(200), Some(200), Some(400), None]);
+    }
+
+    #[test]
+    fn a_leader_adds_its_end_only_if_its_election_has_none() {
+        let with_end = |before: Partition| {
+            let mut change = PartitionChangeRecord::default();
+            before.add_end_of_present_leader(Offset(200), &mut change.unknown_tags);
+            let after = before.changed(change).unwrap();
+            [0, 1, 2].map(|epoch| after.recovered_end_after(LeaderEpoch(epoch)).map(|it| it.0))
+        };
+        let election = PartitionChangeRecord { leader: 1, ..Default::default() };
+        let without_end = recovered([100]).changed(election).unwrap();
+        assert_eq!(with_end(without_end), [Some(100), Some(200), None]);
+        assert_eq!(with_end(recovered([100, 300])), [Some(100), Some(300), None]);
     }
 
     #[test]

@@ -74,12 +74,16 @@ extensions! {
         "The voters that have just answered the broker.";
     RECOVERED_LOGS = 10_002, "BrokerHeartbeat request",
         "The ends of the unflushed logs that the broker has recovered after a crash, while their partitions have no leader.";
+    WALL_CLOCK = 10_003, "BrokerHeartbeat request",
+        "The broker's system clock, with which the active controller compares its own.";
     WANTS_REACHED_VOTERS = 10_000, "BrokerHeartbeat response",
         "The controller asks for the field above.";
     SUCCESSORS = 10_000, "AlterPartition request, partition",
         "In a leader's hand-over: the followers that have all records.";
     HAS_WAITING = 10_001, "AlterPartition request, partition",
         "In a leader's hand-over: whether producers still wait for acknowledgements.";
+    RECOVERED_END = 10_002, "AlterPartition request, partition",
+        "After an unclean election in a topic that is not flushed: where the leader's log ended.";
     EXPIRED_TOPICS = 10_000, "AssignReplicasToDirs request",
         "The deleted topics whose `flowstone.undelete.ms` is over.";
     RELEASED_TOPICS = 10_001, "AssignReplicasToDirs request",
@@ -103,7 +107,7 @@ extensions! {
     HAND_OVER = 10_001, "NoOpRecord",
         "The controller asks the leaders of these partitions for their hand-over.";
     RECOVERED_ENDS = 10_000, "PartitionRecord and PartitionChangeRecord",
-        "The leader epochs that began with a recovered log, and where that log ended.";
+        "The leader epochs that began with a recovered log or an unclean election, and where that log ended.";
     UNCLEAN_EPOCH = 10_001, "PartitionRecord and PartitionChangeRecord",
         "For a tiered topic: the leader epoch of the last unclean election.";
     COMMITTED_IN_EPOCH = 10_000, "OffsetCommitValue",

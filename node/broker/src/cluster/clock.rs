@@ -1,9 +1,10 @@
-//! Checks the wall clock against the node's last run, and against the clock of the active controller.
+//! Checks the wall clock against the node's last run, and against the clocks of other nodes.
 //!
 //! Followers adopt the log start of their leader. So one broker that believes a wrong clock deletes the records of all replicas.
-//! The active controller has no other clock to compare with, so it resigns if its own has jumped.
+//! The others compare theirs with the active controller's, and that one with the brokers'. If its jump lasts, it resigns.
 //! This file only gathers evidence. [`guarded_clock`] decides by which time ages are judged.
 
+use super::quorum::BrokerClocks;
 use super::stored_clock::StoredClock;
 use crate::broker::Broker;
 use flowstone_base::node::CONTROLLER_SHARD;
@@ -11,8 +12,8 @@ use flowstone_config::Config;
 use flowstone_log::names;
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{
-    ClockEvidence, JUMP_MS_MIN, clock_jump, fs, guarded_clock, note_clock_evidence, sleep, spawn,
-    wall_clock,
+    ClockEvidence, JUMP_MS_MIN, clock_jump, fs, guarded_clock, note_clock_evidence, now, sleep,
+    spawn, wall_clock,
 };
 use flowstone_types::Timestamp;
 use flowstone_wire::symptoms::{Kind, Symptom};
@@ -25,8 +26,12 @@ use tracing::{info, warn};
 
 /// A start that is later than this after the last run counts as a jump of the clock.
 const DOWNTIME_MS_MAX: i64 = 24 * 3_600_000;
-/// How often the time is stored. That is often enough for [`DOWNTIME_MS_MAX`].
-const STORE_EVERY: Duration = Duration::from_hours(1);
+/// In a cluster, a clock needs another node's confirmation if it is further ahead than this: of the last run, or of all other brokers.
+const UNCONFIRMED_MS_MAX: i64 = 3_600_000;
+/// How often the time is stored. That is often enough for [`UNCONFIRMED_MS_MAX`].
+const STORE_EVERY: Duration = Duration::from_mins(10);
+/// After one broker has agreed with the active controller's clock, the others cannot contradict it for this long.
+const AGREEMENT_LASTS: Duration = Duration::from_mins(1);
 /// How often a clock that has jumped is stored, and compared with the active controller's.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
 /// An active controller whose clock has jumped resigns after this time. So it can try several times before it believes the jump.
@@ -44,15 +49,29 @@ async fn read(path: &Path) -> Option<StoredClock> {
 
 /// Compares the clock with the time of the last run. The result holds for this shard at once, and [`tell_shards`] passes it on.
 pub async fn compare_with_last_run(config: &Config) -> Option<ClockEvidence> {
+    check_downtime(config, DOWNTIME_MS_MAX).await
+}
+
+/// The same with a lower limit, once it is known that other nodes can confirm the time. This node may become the active controller,
+/// and apply retention before it hears from any of them.
+pub async fn compare_with_last_run_in_cluster(broker: &Broker) {
+    if clock_jump().is_none()
+        && let Some(evidence) = check_downtime(&broker.node.config, UNCONFIRMED_MS_MAX).await
+    {
+        tell_shards(broker, evidence).await;
+    }
+}
+
+async fn check_downtime(config: &Config, limit_ms: i64) -> Option<ClockEvidence> {
     let path = path(config);
     let last = read(&path).await?.believed;
     let downtime_ms = wall_clock().0.saturating_sub(last.0);
-    if downtime_ms <= DOWNTIME_MS_MAX {
+    if downtime_ms <= limit_ms {
         return None;
     }
     info!(
         hours = downtime_ms / 3_600_000,
-        "by the system clock, this node has not run for over a day. That counts as a jump until another node's controller confirms the time. \
+        "by the system clock, this node has not run for a long time. That counts as a jump until another node confirms the time. \
          To trust the clock at once, stop the node and remove {}",
         path.display()
     );
@@ -67,6 +86,30 @@ pub async fn compare_with_registration(broker: &Broker, quorum: &MetadataQuorum,
         Lead::Ahead => tell_shards(broker, ClockEvidence::MayBe(appended)).await,
         Lead::None => tell_shards(broker, ClockEvidence::Confirmed).await,
         Lead::Behind => {}
+    }
+}
+
+/// Compares the active controller's clock with the `time` in another broker's heartbeat. It does not wait for the other shards.
+pub fn compare_with_broker(broker: &Rc<Broker>, time: Timestamp) {
+    let BrokerClocks { agreed_at, is_contradicted } = &broker.quorum().broker_clocks;
+    let has_agreement = agreed_at.get().is_some_and(|at| now().since(at) < AGREEMENT_LASTS);
+    let wall = wall_clock();
+    let evidence = match lead_over(time, wall, wall) {
+        Lead::None => {
+            agreed_at.set(Some(now()));
+            is_contradicted.set(false);
+            clock_jump().map(|_| ClockEvidence::Confirmed)
+        }
+        Lead::Ahead if !has_agreement => {
+            is_contradicted.set(true);
+            let believed_lead_ms = guarded_clock().0.saturating_sub(time.0);
+            (believed_lead_ms > UNCONFIRMED_MS_MAX).then_some(ClockEvidence::MayBe(time))
+        }
+        Lead::Ahead | Lead::Behind => None,
+    };
+    if let Some(evidence) = evidence {
+        let broker = Rc::clone(broker);
+        spawn(async move { tell_shards(&broker, evidence).await });
     }
 }
 
@@ -109,9 +152,14 @@ async fn keep_comparing(broker: Rc<Broker>, quorum: MetadataQuorum, stored: Rc<C
         let before = quorum.last_append_of_other_leader();
         sleep(COMPARE_EVERY).await;
         let newer = quorum.last_append_of_other_leader().filter(|it| Some(*it) != before);
-        let Some((_, appended)) = newer.filter(|_| clock_jump().is_some()) else { continue };
         let wall = wall_clock();
-        match lead_over(appended, wall, wall) {
+        let over_controller = newer.map(|(_, appended)| lead_over(appended, wall, wall));
+        let over_brokers =
+            broker.quorum().broker_clocks.is_contradicted.take().then_some(Lead::Ahead);
+        let Some(lead) = over_controller.or(over_brokers).filter(|_| clock_jump().is_some()) else {
+            continue;
+        };
+        match lead {
             Lead::Ahead => {
                 stored.update(StoredClock::contradicted);
                 tell_shards(&broker, ClockEvidence::Contradicted).await;
@@ -180,7 +228,7 @@ pub async fn symptom(broker: &Rc<Broker>) -> Option<Symptom> {
     })
 }
 
-/// How this node's clock differs from the controller's.
+/// How this node's clock differs from another node's.
 #[derive(PartialEq, Eq, Debug)]
 enum Lead {
     Ahead,
@@ -189,11 +237,11 @@ enum Lead {
     Behind,
 }
 
-/// The controller has `appended` a batch between `earliest` and `latest` by this node's clock.
-const fn lead_over(appended: Timestamp, earliest: Timestamp, latest: Timestamp) -> Lead {
-    if earliest.0.saturating_sub(appended.0) > JUMP_MS_MIN {
+/// Another node's clock has `shown` a time between `earliest` and `latest` by this node's clock.
+const fn lead_over(shown: Timestamp, earliest: Timestamp, latest: Timestamp) -> Lead {
+    if earliest.0.saturating_sub(shown.0) > JUMP_MS_MIN {
         Lead::Ahead
-    } else if appended.0.saturating_sub(latest.0) > JUMP_MS_MIN {
+    } else if shown.0.saturating_sub(latest.0) > JUMP_MS_MIN {
         Lead::Behind
     } else {
         Lead::None

@@ -2,6 +2,7 @@
 //!
 //! The rules are in `flowstone_controller`.
 
+use super::clock;
 use crate::broker::Broker;
 use flowstone_base::refusal::Refusal;
 use flowstone_controller::messages::{
@@ -20,7 +21,7 @@ use flowstone_metadata::records::{BrokerEndpoint, BrokerFeature};
 use flowstone_quorum::MetadataQuorum;
 use flowstone_runtime::{guarded_clock, now};
 use flowstone_schema::Request;
-use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Uuid};
+use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Timestamp, Uuid};
 use flowstone_wire::ErrorCode;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -154,7 +155,11 @@ impl ToController for BrokerHeartbeatRequest {
             }
             Ok(decision)
         };
-        match decide(quorum, beat).await {
+        let answer = decide(quorum, beat).await;
+        if answer.is_ok() && id != broker.node.id && self.wall_clock_ms >= 0 {
+            clock::compare_with_broker(broker, Timestamp(self.wall_clock_ms));
+        }
+        match answer {
             Ok(answer) => BrokerHeartbeatResponse {
                 is_caught_up: answer.is_caught_up,
                 is_fenced: answer.is_fenced,
@@ -241,6 +246,7 @@ impl ToController for AlterPartitionRequest {
                 partition_epoch: asked.partition_epoch,
                 isr: known.chain(unknown).collect(),
                 recovering: asked.leader_recovery_state != 0,
+                recovered_end: (asked.recovered_end >= 0).then_some(Offset(asked.recovered_end)),
                 hand_over: asked.successors.as_ref().map(|successors| HandOver {
                     successors: successors.iter().copied().map(NodeId).collect(),
                     has_waiting: asked.has_waiting,

@@ -4,6 +4,7 @@
 
 use super::controller_rpcs::ToController;
 use super::membership::interval;
+use super::recovered_logs::previous_epoch;
 use super::stalls::slow_disks;
 use super::witness;
 use super::{
@@ -23,7 +24,7 @@ use flowstone_metadata::features;
 use flowstone_metadata::records::{BrokerFeature, RegisterBrokerRecord};
 use flowstone_quorum::MetadataQuorum;
 use flowstone_replicas::strays;
-use flowstone_runtime::{deadline, now, sleep, spawn, wall_clock};
+use flowstone_runtime::{deadline, guarded_clock, now, sleep, spawn, wall_clock};
 use flowstone_shard::shard::Shard;
 use flowstone_store::LogDir;
 use flowstone_types::Uuid;
@@ -76,6 +77,7 @@ pub async fn join(broker: &Rc<Broker>, quorum: &MetadataQuorum) -> anyhow::Resul
         }
     }
     if !node.config.roles.broker {
+        clock::compare_with_last_run_in_cluster(broker).await;
         while quorum.leader().id.is_none() {
             quorum.leader_changed().await;
         }
@@ -91,6 +93,7 @@ pub async fn join(broker: &Rc<Broker>, quorum: &MetadataQuorum) -> anyhow::Resul
     if is_alone(broker, quorum) {
         return join_alone(broker, quorum).await;
     }
+    clock::compare_with_last_run_in_cluster(broker).await;
     flushed_run::read(broker).await;
     // Controllers that were formatted again must not get a registration. Without a leader, `register` says why it waits.
     let until = now().after(COMPARISON_MAX);
@@ -139,9 +142,11 @@ async fn open_logs(broker: &Rc<Broker>, quorum: &MetadataQuorum) {
 
 /// Whether this node decides about no other: it is the only controller and the only broker.
 fn is_alone(shard: &Shard, quorum: &MetadataQuorum) -> bool {
-    let me = shard.node.id;
-    let others = |image: &Image| image.brokers.keys().any(|id| *id != me);
-    quorum.is_only_voter() && quorum.is_active() && !others(&shard.view.image())
+    quorum.is_active() && is_only_node(shard, quorum)
+}
+
+fn is_only_node(shard: &Shard, quorum: &MetadataQuorum) -> bool {
+    quorum.is_only_voter() && shard.view.image().brokers.keys().all(|id| *id == shard.node.id)
 }
 
 /// Registers the only broker of a cluster, and lets it lead its partitions in new epochs.
@@ -350,12 +355,20 @@ fn registration(broker: &Broker) -> BrokerRegistrationRequest {
     }
 }
 
-/// The broker epoch of the last run, if that one has closed all directories in order. Otherwise -1: records may be
-/// missing.
-fn previous_epoch(dirs: &[LogDir]) -> i64 {
-    let mut epochs = dirs.iter().map(LogDir::clean_broker_epoch);
-    let first = epochs.next().flatten();
-    first.filter(|first| epochs.all(|epoch| epoch == Some(*first))).unwrap_or(-1)
+/// The broker epoch for the marker of a clean shutdown. It is -1 while the metadata does not show the last crash, so that the next
+/// start still knows of that crash.
+///
+/// A start that `was_completed` has stored the ends of its recovered logs. With eligible leader replicas, the registration is enough:
+/// such a log can then lead only by an unclean election. The only node of a cluster stays eligible.
+pub fn epoch_for_marker(broker: &Broker, was_completed: bool) -> i64 {
+    let has_lost_eligibility = broker.view.image().feature(features::ELR_VERSION) > 0
+        && broker.quorum().replica().is_some_and(|quorum| !is_only_node(broker, quorum));
+    let has_crashed = previous_epoch(&broker.node.dirs) < 0;
+    if has_crashed && !was_completed && !has_lost_eligibility {
+        -1
+    } else {
+        broker.node.broker_epoch()
+    }
 }
 
 /// Each controller registers once after a start, so that the cluster knows its listeners and features.
@@ -511,6 +524,8 @@ fn heartbeat(broker: &Broker) -> BrokerHeartbeatRequest {
         unreachable_brokers: membership.unreachable(),
         reached_voters: Some(membership.reached_voters.borrow().iter().map(|id| id.0).collect()),
         recovered_logs: recovered_logs::to_report(broker),
+        // A jump that this broker does not believe must not confirm the controller's.
+        wall_clock_ms: guarded_clock().0,
         ..BrokerHeartbeatRequest::default()
     }
 }

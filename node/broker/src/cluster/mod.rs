@@ -9,7 +9,7 @@
 //! | evidence for the controller | `neighbours` finds brokers whose process has ended, `flushed_run` shows that a crash has lost nothing, and `recovered_logs` tells where the other logs end |
 //! | when others may lead in its place | `standing` gathers the evidence, and tells the leaders on all shards one verdict |
 //! | before Kafka's timeouts | `stalls/` handles silent followers, slow disks, and a broker that is cut off |
-//! | before anything expires | `clock` checks the wall clock against the last run (`stored_clock`) and the active controller |
+//! | before anything expires | `clock` checks the wall clock against the last run (`stored_clock`), the active controller and the brokers |
 //! | for health checks | `health` finds the disks, replicas and metadata that do not work |
 //! | for the log | `ignored_settings` finds the keys of the file that the metadata overrides |
 //! | deleted topics | `kept_logs` reports the logs that are kept for an undelete, and removes them in the end |

@@ -36,9 +36,20 @@ pub struct Quorum {
     pub(super) acls_known: Notify,
     /// When the refused registration of each broker was last logged. A refused broker asks five times a second.
     pub(super) refusals_logged: RefCell<BTreeMap<i32, Instant>>,
+    /// What the heartbeats of other brokers have shown about this node's clock.
+    pub(super) broker_clocks: BrokerClocks,
     /// The simulator's watcher.
     #[cfg(feature = "sim")]
     pub(super) image_watcher: OnceCell<ImageWatcher>,
+}
+
+/// What the active controller has learned from the clocks in the heartbeats of other brokers.
+#[derive(Default)]
+pub struct BrokerClocks {
+    /// When one of them last agreed with this node's.
+    pub agreed_at: Cell<Option<Instant>>,
+    /// One was earlier since the last comparison, and none agreed.
+    pub is_contradicted: Cell<bool>,
 }
 
 impl Quorum {
@@ -54,6 +65,7 @@ impl Quorum {
             knows_acls: Cell::new(false),
             acls_known: Notify::new(),
             refusals_logged: RefCell::default(),
+            broker_clocks: BrokerClocks::default(),
             #[cfg(feature = "sim")]
             image_watcher: OnceCell::new(),
         }

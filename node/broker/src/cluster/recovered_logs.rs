@@ -1,6 +1,7 @@
 //! Tells the controller where the logs end that were not flushed when this broker crashed.
 //!
 //! If one of these replicas is elected, the metadata keeps that end. `coordinator/recovered_ends.rs` then lowers the offsets beyond it.
+//! A stop before that keeps the evidence of the crash (`membership_task::epoch_for_marker`).
 
 use crate::broker::Broker;
 use flowstone_controller::lead_recovered_logs;
@@ -16,6 +17,14 @@ use std::sync::Arc;
 
 /// The most logs in one heartbeat: about 3 MB, and well within the limit on the elements of a request.
 const REPORTED_MAX: usize = 100_000;
+
+/// The broker epoch of the last run, if that one has closed all directories in order. Otherwise -1: records may be
+/// missing.
+pub fn previous_epoch(dirs: &[LogDir]) -> i64 {
+    let mut epochs = dirs.iter().map(LogDir::clean_broker_epoch);
+    let first = epochs.next().flatten();
+    first.filter(|first| epochs.all(|epoch| epoch == Some(*first))).unwrap_or(-1)
+}
 
 /// This broker's replicas that have no directory. Call it before the logs are opened.
 pub fn without_directory(broker: &Broker) -> BTreeSet<PartitionId> {
@@ -33,7 +42,7 @@ pub fn without_directory(broker: &Broker) -> BTreeSet<PartitionId> {
 
 /// Finds the logs that no other broker leads. They have just been opened, and no client is served yet. The `new` ones had no directory.
 pub async fn find(broker: &Broker, new: BTreeSet<PartitionId>) {
-    if broker.node.dirs.iter().all(LogDir::was_clean) {
+    if previous_epoch(&broker.node.dirs) >= 0 {
         return;
     }
     let weak = broker.membership().last_run.borrow().as_ref().map(|run| run.except.clone());

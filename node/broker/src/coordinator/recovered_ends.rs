@@ -2,7 +2,8 @@
 //!
 //! A position is stored with the partition's leader epoch. If a later leader began with a shorter log, the position is that log's end.
 //! The metadata has these ends (`cluster/recovered_logs.rs`), so the coordinator need not run at that time.
-//! Before the election, the end is unknown. A consumer then gets a leader epoch by which it finds the end itself, or it waits.
+//! Before the election, the end is unknown. After an unclean one, it is unknown until the leader has recovered.
+//! A consumer then gets a leader epoch by which it finds the end itself, or it waits.
 
 use flowstone_base::cluster_view::ClusterView;
 use flowstone_coordinators::{CommitTopic, Error, FetchedTopic};
@@ -17,6 +18,16 @@ pub fn epoch_to_store(view: &ClusterView, id: PartitionId) -> Option<LeaderEpoch
     let image = view.image();
     let partition = image.topics.partition(id)?;
     (is_weak(view, id) || !partition.recovered_ends.is_empty()).then_some(partition.leader_epoch)
+}
+
+/// The same, but the last epoch of which the metadata shows whether it began with a shorter log.
+pub fn last_known_epoch(view: &ClusterView, id: PartitionId) -> Option<LeaderEpoch> {
+    let present = epoch_to_store(view, id)?;
+    Some(LeaderEpoch(present.0 - i32::from(is_recovering(&view.image(), id))))
+}
+
+fn is_recovering(image: &Image, id: PartitionId) -> bool {
+    image.topics.partition(id).is_some_and(|it| it.recovering)
 }
 
 fn is_weak(view: &ClusterView, id: PartitionId) -> bool {
@@ -66,8 +77,8 @@ pub fn guard_until_election(
         let Some(topic) = image.topics.named(name) else { continue };
         for found in partitions {
             let id = PartitionId { topic: topic.id, index: found.partition };
-            let in_epoch =
-                found.in_epoch.filter(|_| is_offline_after_crash(&image, id) && is_weak(view, id));
+            let is_end_unknown = || is_offline_after_crash(&image, id) || is_recovering(&image, id);
+            let in_epoch = found.in_epoch.filter(|_| is_end_unknown() && is_weak(view, id));
             let Some(in_epoch) = in_epoch else { continue };
             if !client.runs(Software::tracks_leader_epochs) {
                 return Err(Error::FETCH_LATER);

@@ -1,7 +1,7 @@
 //! The share coordinators: connects `ShareStates` of node/rules/share to `runtime.rs`.
 
 use super::log::{NotAppended, Replay};
-use super::recovered_ends::epoch_to_store;
+use super::recovered_ends::last_known_epoch;
 use super::runtime::{Coordinator, Coordinators, Core, Unserved, time};
 use bytes::Bytes;
 use flowstone_base::refusal::Refusal;
@@ -74,7 +74,7 @@ impl Shell {
             config,
             log: &mut Appender(self),
             exists,
-            unflushed_epoch: &|id| epoch_to_store(&self.context.view, id),
+            unflushed_epoch: &|id| last_known_epoch(&self.context.view, id),
             recovered_end_after: &|id, epoch| {
                 image.topics.partition(id)?.recovered_end_after(epoch)
             },

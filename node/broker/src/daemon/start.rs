@@ -594,7 +594,8 @@ async fn stop(broker: &Rc<Broker>, served: bool) -> anyhow::Result<()> {
         }
     }
     if served && outcome.is_ok() {
-        outcome = mark_clean(&broker.node).await;
+        outcome =
+            mark_clean(&broker.node, membership_task::epoch_for_marker(broker, was_ready)).await;
     }
     if served && outcome.is_ok() {
         info!("stopped");
@@ -612,8 +613,7 @@ async fn stop(broker: &Rc<Broker>, served: bool) -> anyhow::Result<()> {
 
 /// Leaves the marker of a clean shutdown. Its broker epoch tells the controller at the next start that the replicas are
 /// complete (KIP-966), whether or not their leadership was handed over.
-async fn mark_clean(node: &Node) -> anyhow::Result<()> {
-    let epoch = node.broker_epoch();
+async fn mark_clean(node: &Node, epoch: i64) -> anyhow::Result<()> {
     for dir in node.all_dirs().into_iter().filter(|dir| dir.failure().is_none()) {
         let closed = dir.close(epoch).await;
         closed.with_context(|| format!("cannot mark {} as clean", dir.path().display()))?;

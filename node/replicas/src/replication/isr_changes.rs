@@ -8,9 +8,10 @@ use flowstone_controller::messages::{
     AlterPartitionRequest, AlterPartitionResponse, AlteredPartition, IsrBroker, IsrPartition,
     IsrTopic,
 };
+use flowstone_log::Durability;
 use flowstone_metadata::raw;
 use flowstone_partition::{AlterPartition, AlterPartitionError, Altered, IsrMember};
-use flowstone_types::{LeaderEpoch, NodeId, PartitionId, Uuid};
+use flowstone_types::{LeaderEpoch, NodeId, Offset, PartitionId, Uuid};
 use flowstone_wire::ErrorCode;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -35,7 +36,7 @@ pub async fn run<E: Display>(
             continue;
         }
         debug!(?changes, "requesting ISR changes");
-        let request = request(context.base.node.id, context.base.node.broker_epoch(), &changes);
+        let request = request(&context, &changes);
         let mut answers = match ask(request).await {
             Ok(response) => answers(response),
             Err(why) => {
@@ -47,7 +48,7 @@ pub async fn run<E: Display>(
     }
 }
 
-fn request(broker: NodeId, broker_epoch: i64, changes: &Changes) -> AlterPartitionRequest {
+fn request(context: &Context, changes: &Changes) -> AlterPartitionRequest {
     let mut topics: Vec<IsrTopic> = Vec::new();
     for (id, change) in changes {
         let partition = IsrPartition {
@@ -58,6 +59,7 @@ fn request(broker: NodeId, broker_epoch: i64, changes: &Changes) -> AlterPartiti
             partition_epoch: change.partition_epoch,
             successors: change.hand_over.as_ref().map(|it| raw(&it.successors)),
             has_waiting: change.hand_over.as_ref().is_some_and(|it| it.has_waiting),
+            recovered_end: end_for_groups(context, *id, change).map_or(-1, |end| end.0),
             ..IsrPartition::default()
         };
         match topics.last_mut() {
@@ -70,11 +72,20 @@ fn request(broker: NodeId, broker_epoch: i64, changes: &Changes) -> AlterPartiti
         }
     }
     AlterPartitionRequest {
-        broker_id: broker.0,
-        broker_epoch,
+        broker_id: context.base.node.id.0,
+        broker_epoch: context.base.node.broker_epoch(),
         topics,
         ..AlterPartitionRequest::default()
     }
+}
+
+/// Where groups continue after an unclean election. Only the positions in a log that is not flushed have the epoch for that.
+fn end_for_groups(context: &Context, id: PartitionId, change: &AlterPartition) -> Option<Offset> {
+    let end = change.recovered_end?;
+    let config = context.replicas.find(id)?.log.config();
+    // An empty tiered log continues behind its remote records.
+    let continues_later = config.is_tiered && end == Offset::ZERO;
+    (config.durability != Durability::Flushed && !continues_later).then_some(end)
 }
 
 fn member(member: &IsrMember) -> IsrBroker {

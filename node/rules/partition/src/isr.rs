@@ -7,7 +7,7 @@
 
 use alloc::vec::Vec;
 use core::time::Duration;
-use flowstone_types::{Instant, LeaderEpoch, NodeId};
+use flowstone_types::{Instant, LeaderEpoch, NodeId, Offset};
 
 /// Pause before a failed AlterPartition request is sent again, as in Kafka.
 pub(crate) const ALTER_PARTITION_BACKOFF: Duration = Duration::from_millis(50);
@@ -28,6 +28,8 @@ pub struct AlterPartition {
     pub partition_epoch: i32,
     /// The proposed ISR.
     pub isr: Vec<IsrMember>,
+    /// In the report after an unclean election: the log end offset with which this leader began.
+    pub recovered_end: Option<Offset>,
     /// Set if the leader hands over. The proposed ISR is the committed one then.
     pub hand_over: Option<HandOver>,
 }

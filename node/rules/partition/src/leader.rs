@@ -540,15 +540,16 @@ impl<A, W> Replica<A, W> {
         hand_over: Option<HandOver>,
         effects: &mut Vec<Effect<A, W>>,
     ) {
+        let Role::Leader(leader) = &mut self.role else { return };
         let request = AlterPartition {
             id: ChangeId(self.next_change),
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
             isr,
+            recovered_end: leader.must_report_recovery.then_some(leader.epoch_start),
             hand_over,
         };
         self.next_change += 1;
-        let Role::Leader(leader) = &mut self.role else { return };
         leader.isr.propose(request.clone());
         effects.push(Effect::AlterPartition(request));
     }

@@ -56,7 +56,7 @@ pub struct Turn<'a> {
     pub log: &'a mut dyn Log,
     /// Whether the cluster has a partition.
     pub exists: &'a dyn Fn(PartitionId) -> bool,
-    /// The present leader epoch of a partition, if its log can lose its end.
+    /// The last leader epoch whose recovered end is known, if the partition's log can lose its end.
     pub unflushed_epoch: &'a dyn Fn(PartitionId) -> Option<LeaderEpoch>,
     /// The lowest end of the recovered logs with which a partition's leaders began after this epoch.
     pub recovered_end_after: &'a dyn Fn(PartitionId, LeaderEpoch) -> Option<Offset>,

@@ -41,6 +41,8 @@ schema! {
         successors: Option<Vec<i32>> [tag(extensions::SUCCESSORS)],
         /// In a hand-over: whether producers still wait for acknowledgements.
         has_waiting: bool [tag(extensions::HAS_WAITING)],
+        /// After an unclean election: where the leader's log ended. -1 if groups need no such end.
+        recovered_end: i64 [tag(extensions::RECOVERED_END)] = -1,
     }
 
     /// A member of a new ISR.

@@ -357,6 +357,7 @@ impl Cluster {
             partition_epoch: partition.partition_epoch,
             isr: isr.iter().map(|id| (NodeId(*id), Some(self.epoch(*id)))).collect(),
             recovering: false,
+            recovered_end: None,
             hand_over: None,
         }
     }

@@ -67,10 +67,10 @@ public final class RoundTrip {
 
     /** The tags of Flowstone's own fields, by Kafka's class. Kafka must skip them. */
     static final Map<String, Set<Integer>> OUR_TAGS = Map.of(
-        "AlterPartitionRequestData$PartitionData", Set.of(10_000, 10_001),
+        "AlterPartitionRequestData$PartitionData", Set.of(10_000, 10_001, 10_002),
         "AssignReplicasToDirsRequestData", Set.of(10_000, 10_001, 10_002, 10_003, 10_004, 10_005, 10_020),
         "AssignReplicasToDirsResponseData", Set.of(10_000),
-        "BrokerHeartbeatRequestData", Set.of(10_000, 10_001),
+        "BrokerHeartbeatRequestData", Set.of(10_000, 10_001, 10_002, 10_003),
         "BrokerHeartbeatResponseData", Set.of(10_000),
         "BrokerRegistrationRequestData", Set.of(10_000, 10_001),
         "EnvelopeRequestData", Set.of(10_000));

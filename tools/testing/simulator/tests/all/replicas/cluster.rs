@@ -69,6 +69,18 @@ impl Cluster {
         Self::play(&world, members_with(&world, 6, true, &properties.concat(), || 1), story);
     }
 
+    /// The same with four brokers. The first one is also the only controller.
+    pub fn with_one_voter(properties: &[&str], story: impl AsyncFnOnce(Rc<Self>) + 'static) {
+        let world = World::new(1);
+        let mut members = members_with(&world, 1, false, &properties.concat(), || 1);
+        let voter = &mut members[0];
+        let listeners =
+            format!("PLAINTEXT://{},{}", voter.address(&world), voter.property("listeners"));
+        *voter =
+            voter.configured(&format!("process.roles=broker,controller\nlisteners={listeners}\n"));
+        Self::play(&world, members, story);
+    }
+
     /// The same with one node, and one replica.
     pub fn alone(properties: &[&str], story: impl AsyncFnOnce(Rc<Self>) + 'static) {
         let world = World::new(1);

@@ -7,10 +7,11 @@ use super::cluster::Cluster;
 use super::requests::ONE_COORDINATOR;
 use super::share_consumer::{Session, ShareConsumer, start_offset};
 use flowstone_runtime::{File, OpenOptions, sleep};
-use flowstone_simulator::client::{Client, commit_request, offset_fetch_request};
+use flowstone_simulator::client::{Client, commit_request, elect_request, offset_fetch_request};
 use flowstone_simulator::scenarios::cluster::{Member, ONE_REPLICA, SHORT_SESSIONS};
 use flowstone_simulator::share_requests::ACCEPT;
-use flowstone_wire::messages::ApiVersionsRequest;
+use flowstone_wire::messages::update_features_request::FeatureUpdateKey;
+use flowstone_wire::messages::{ApiVersionsRequest, UpdateFeaturesRequest};
 use flowstone_wire::{ErrorCode, string};
 
 const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
@@ -28,16 +29,39 @@ enum Failure {
     AllReplicas,
     /// The leader loses power, and an intact replica takes over.
     Leader,
+    /// The only follower loses power. The leader fails before that follower has caught up.
+    Follower(Unclean),
+}
+
+/// When an unclean election is held.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Unclean {
+    ByOperator,
+    WithFencing,
 }
 
 impl Failure {
-    const ALL: [Self; 4] = [Self::SingleNode, Self::OnlyReplica, Self::AllReplicas, Self::Leader];
+    const ALL: [Self; 6] = [
+        Self::SingleNode,
+        Self::OnlyReplica,
+        Self::AllReplicas,
+        Self::Leader,
+        Self::Follower(Unclean::ByOperator),
+        Self::Follower(Unclean::WithFencing),
+    ];
 
     /// Plays `story` with a `written` topic that has one flushed record, and three that are not.
     fn play(self, story: impl AsyncFnOnce(&Cluster) + 'static) {
         let story = async move |cluster: std::rc::Rc<Cluster>| {
             if self == Self::OnlyReplica {
                 cluster.place("t", &[4]).await;
+            }
+            if let Self::Follower(election) = self {
+                cluster.place("t", &[4, 5]).await;
+                let is_automatic = (election == Unclean::WithFencing).to_string();
+                assert!(
+                    cluster.configure(2, "unclean.leader.election.enable", &is_automatic).await
+                );
             }
             assert!(cluster.configure(2, "flowstone.durability", "written").await);
             sleep(Duration::from_secs(1)).await;
@@ -53,11 +77,21 @@ impl Failure {
 
     /// Lets the failure happen, and five more records arrive. Returns the offset of the first one.
     async fn happen(self, cluster: &Cluster) -> i64 {
+        let victims = self.cut_power(cluster).await;
+        self.recover(cluster, victims).await
+    }
+
+    /// Returns the nodes that have lost power.
+    async fn cut_power(self, cluster: &Cluster) -> &[Member] {
         let leader = cluster.broker(cluster.led().await.0).unwrap().0;
         leader.dismiss_witness();
         let victims = match self {
             Self::AllReplicas => cluster.last_brokers(),
             Self::SingleNode | Self::OnlyReplica | Self::Leader => std::slice::from_ref(leader),
+            Self::Follower(_) => {
+                cluster.set_cut(&[4], &[5], true);
+                std::slice::from_ref(cluster.node(5))
+            }
         };
         for victim in victims {
             cluster.control.power_loss(victim.machine);
@@ -66,10 +100,26 @@ impl Failure {
             keep_first_batch(cluster, victim).await;
         }
         sleep(Duration::from_secs(5)).await;
+        victims
+    }
+
+    /// The rest of [`Self::happen`].
+    async fn recover(self, cluster: &Cluster, victims: &[Member]) -> i64 {
         for victim in victims {
             victim.boot(&cluster.control);
         }
         sleep(Duration::from_secs(10)).await;
+        if let Self::Follower(election) = self {
+            cluster.control.crash(cluster.node(4).machine);
+            sleep(Duration::from_secs(5)).await;
+            if election == Unclean::ByOperator {
+                cluster.elect_uncleanly().await;
+                sleep(Duration::from_secs(1)).await;
+            }
+            cluster.set_cut(&[4], &[5], false);
+            cluster.node(4).boot(&cluster.control);
+            sleep(Duration::from_secs(10)).await;
+        }
         cluster.produce_records(5).await;
         let first = if self == Self::Leader { 4 } else { 1 };
         assert_eq!(cluster.read("t").await.len() as i64, first + 5, "{self:?}");
@@ -96,6 +146,19 @@ impl Cluster {
         for _ in 0..count {
             assert!(self.produce(10).await);
         }
+    }
+
+    async fn elect_uncleanly(&self) {
+        let request = elect_request("t", 0).with_election_type(1);
+        let response = self.ask_last(1, &request).await.unwrap();
+        assert_eq!(response.replica_election_results[0].partition_result[0].error_code, 0);
+    }
+
+    async fn disable_eligible_leader_replicas(&self) {
+        let feature = string("eligible.leader.replicas.version");
+        let downgrade = FeatureUpdateKey::default().with_feature(feature).with_upgrade_type(2);
+        let request = UpdateFeaturesRequest::default().with_feature_updates(vec![downgrade]);
+        assert_eq!(self.ask_last(2, &request).await.unwrap().error_code, 0);
     }
 
     /// A connection of this client to the group's coordinator.
@@ -220,4 +283,72 @@ fn a_share_group_gets_all_records_that_arrive_after_a_loss() {
             assert_eq!(session.fetch_through(first_new + 4).await, expected, "{failure:?}");
         });
     }
+}
+
+/// Each start is stopped a little later than the one before.
+async fn stop_starts(cluster: &Cluster, victims: &[Member]) {
+    let mut length = Duration::from_micros(500);
+    while length < Duration::from_millis(500) {
+        for victim in victims {
+            victim.boot(&cluster.control);
+        }
+        sleep(length).await;
+        for victim in victims {
+            victim.stop(&cluster.control).await;
+        }
+        sleep(Duration::from_secs(2)).await;
+        length = length * 4 / 3;
+    }
+}
+
+#[test]
+fn a_stop_during_the_first_start_hides_no_loss() {
+    for (failure, has_elr) in
+        [(Failure::SingleNode, true), (Failure::OnlyReplica, true), (Failure::OnlyReplica, false)]
+    {
+        failure.play(async move |cluster| {
+            if !has_elr {
+                cluster.disable_eligible_leader_replicas().await;
+            }
+            cluster.store_offset(4).await;
+            let victims = failure.cut_power(cluster).await;
+            stop_starts(cluster, victims).await;
+            let first_new = failure.recover(cluster, victims).await;
+            assert_eq!(cluster.group_offset().await, first_new, "{failure:?} {has_elr}");
+        });
+    }
+}
+
+#[test]
+fn stopped_starts_without_a_crash_store_no_end() {
+    for failure in [Failure::SingleNode, Failure::OnlyReplica] {
+        failure.play(async move |cluster| {
+            let broker = cluster.node(cluster.led().await.0);
+            cluster.store_offset(9).await; // A stored end would lower it.
+            broker.stop(&cluster.control).await;
+            stop_starts(cluster, std::slice::from_ref(broker)).await;
+            broker.boot(&cluster.control);
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(cluster.group_offset().await, 9, "{failure:?}");
+        });
+    }
+}
+
+#[test]
+fn after_an_unclean_election_a_consumer_waits_only_until_the_leader_has_told_its_end() {
+    let failure = Failure::Follower(Unclean::ByOperator);
+    failure.play(async move |cluster| {
+        let control = &cluster.control;
+        cluster.store_offset(4).await;
+        cluster.place("__consumer_offsets", &[6]).await;
+        failure.cut_power(cluster).await[0].boot(control);
+        sleep(Duration::from_secs(10)).await;
+        cluster.node(4).stop(control).await;
+        control.pause(cluster.node(5).machine, Duration::from_millis(300));
+        cluster.elect_uncleanly().await;
+        cluster.until("the follower leads", async |it| it.led().await.0 == 5).await;
+        assert_eq!(cluster.position(SARAMA).await, None);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(cluster.position(SARAMA).await, Some((1, -1)));
+    });
 }

@@ -1,9 +1,10 @@
 //! Nodes that start with a clock that is ahead, by mistake or because they were off for long.
 
+use std::path::Path;
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use flowstone_runtime::{sleep, wall_clock};
+use flowstone_runtime::{fs, sleep, wall_clock};
 use flowstone_simulator::client::list_offsets_request;
 use flowstone_simulator::scenarios::cluster::{EAGER_CLEANER, Member, ONE_REPLICA, SHORT_SESSIONS};
 use flowstone_wire::ErrorCode;
@@ -12,6 +13,8 @@ use flowstone_wire::symptoms::Kind;
 const HOUR_MS: i64 = 3_600_000;
 /// Longer than the default retention.
 const MONTH_MS: i64 = 30 * 24 * HOUR_MS;
+/// A mistake with the time zone.
+const ZONE_MS: i64 = 9 * HOUR_MS;
 /// Many checks of retention.
 const SETTLED: Duration = Duration::from_secs(15);
 
@@ -20,6 +23,11 @@ impl Cluster {
         let request = list_offsets_request("t", 0, -2);
         let listed = self.have_done(1, &request, |it| it.topics[0].partitions[0].error_code);
         listed.await.topics[0].partitions[0].offset
+    }
+
+    /// The same from this broker, which must be the leader.
+    async fn log_start_at(&self, broker: i32) -> i64 {
+        self.ask(broker, 1, &list_offsets_request("t", 0, -2)).await.topics[0].partitions[0].offset
     }
 
     /// What a broker tells `doctor` about its clock.
@@ -76,8 +84,7 @@ fn an_active_controller_with_a_wrong_clock_is_reported_and_deletes_nothing() {
         );
         sleep(Duration::from_mins(62)).await;
         assert_eq!(cluster.led().await.0, active);
-        let listed = cluster.ask(active, 1, &list_offsets_request("t", 0, -2)).await;
-        assert_eq!(listed.topics[0].partitions[0].offset, 0);
+        assert_eq!(cluster.log_start_at(active).await, 0);
         assert!(cluster.clock_symptom(active).await.unwrap().contains("jumped ahead"));
         assert_eq!(cluster.clock_symptom(other).await, None);
     });
@@ -95,6 +102,63 @@ fn an_active_controller_resigns_only_for_a_jump_and_believes_it_if_its_successor
         sleep(Duration::from_mins(11)).await;
         for member in &cluster.members {
             assert_eq!(cluster.clock_symptom(member.id).await, None);
+        }
+    });
+}
+
+#[test]
+fn an_active_controller_that_starts_hours_ahead_before_the_other_brokers_deletes_nothing() {
+    Cluster::with_one_voter(&["metadata.max.idle.interval.ms=0\n"], async |cluster| {
+        let (voter, others) = cluster.members.split_at(1);
+        assert!(cluster.configure(2, "retention.ms", &(5 * HOUR_MS).to_string()).await);
+        cluster.place("t", &[1, 2, 3]).await;
+        for other in others {
+            other.stop(&cluster.control).await;
+        }
+        cluster.restart_ahead(voter, ZONE_MS).await;
+        for other in others {
+            other.boot(&cluster.control);
+        }
+        sleep(SETTLED).await;
+        assert_eq!(cluster.log_start_at(1).await, 0);
+        sleep(Duration::from_mins(62)).await;
+        assert_eq!(cluster.log_start_at(1).await, 0, "the brokers contradict it");
+        cluster.restart_ahead(voter, ZONE_MS).await;
+        cluster.place("t", &[1, 2, 3]).await;
+        sleep(SETTLED).await;
+        assert_eq!(cluster.log_start_at(1).await, 0, "also after another start");
+        assert!(cluster.clock_symptom(1).await.unwrap().contains("jumped ahead"));
+    });
+}
+
+#[test]
+fn an_active_controller_without_a_stored_time_learns_from_the_brokers_that_it_is_ahead() {
+    Cluster::with_one_voter(&[SHORT_SESSIONS], async |cluster| {
+        let (control, voter) = (&cluster.control, cluster.node(1));
+        assert!(cluster.configure(2, "retention.ms", &HOUR_MS.to_string()).await);
+        voter.stop(control).await;
+        voter.on_disk(control, fs::remove_file(Path::new("/data/flowstone-clock"))).await;
+        control.set_wall_clock_skew(voter.machine, ZONE_MS);
+        voter.boot(control);
+        sleep(SETTLED).await;
+        cluster.place("t", &[1, 2, 3]).await;
+        sleep(SETTLED).await;
+        assert_eq!(cluster.log_start_at(1).await, 0);
+    });
+}
+
+#[test]
+fn an_active_controller_believes_its_clock_at_once_if_a_broker_agrees() {
+    Cluster::with_one_voter(&[SHORT_SESSIONS], async |cluster| {
+        assert!(cluster.configure(2, "retention.ms", &HOUR_MS.to_string()).await);
+        cluster.place("t", &[1]).await;
+        cluster.restart_ahead(&cluster.members, ZONE_MS).await;
+        assert_eq!(cluster.log_start_at(1).await, 1, "the cluster was off for a night");
+        assert_eq!(cluster.clock_symptom(1).await, None);
+        cluster.control.set_wall_clock_skew(cluster.node(2).machine, 0);
+        for _ in 0..100 {
+            sleep(Duration::from_millis(70)).await;
+            assert_eq!(cluster.clock_symptom(1).await, None, "one broker is behind");
         }
     });
 }
