@@ -75,7 +75,7 @@ extensions! {
     RECOVERED_LOGS = 10_002, "BrokerHeartbeat request",
         "The ends of the unflushed logs that the broker has recovered after a crash, while their partitions have no leader.";
     WALL_CLOCK = 10_003, "BrokerHeartbeat request",
-        "The broker's system clock, with which the active controller compares its own.";
+        "The time that the broker believes, with which the active controller compares its clock.";
     WANTS_REACHED_VOTERS = 10_000, "BrokerHeartbeat response",
         "The controller asks for the field above.";
     SUCCESSORS = 10_000, "AlterPartition request, partition",

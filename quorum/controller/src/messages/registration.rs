@@ -86,7 +86,7 @@ schema! {
         reached_voters: Option<Vec<i32>> [tag(extensions::REACHED_VOTERS)],
         /// The logs that may have lost their end in a crash, of the partitions that have no leader.
         recovered_logs: Vec<RecoveredLog> [tag(extensions::RECOVERED_LOGS)],
-        /// Its system clock, in milliseconds. -1 from a broker that does not tell it.
+        /// The time that it believes, in milliseconds. -1 from a broker that does not tell it.
         wall_clock_ms: i64 [tag(extensions::WALL_CLOCK)] = -1,
     }
 
