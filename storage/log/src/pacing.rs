@@ -19,6 +19,8 @@ use read_limit::{Commit, ReadLimit};
 
 /// A commit is delayed if it takes twice the usual time, and at least this long.
 const DELAYED_MIN: Duration = Duration::from_micros(500);
+/// Consumers wait for reads, and pauses cost them two thirds of their rate. So reads pause only after a commit of this length.
+const DELAYED_FOR_READS_MIN: Duration = Duration::from_millis(20);
 /// After a delayed commit, other work is paced for this many commits. So work that would raise the
 /// p99 is always paced.
 const PACED_COMMITS: u64 = 500;
@@ -41,6 +43,18 @@ pub enum Work {
     Deletion,
 }
 
+impl Work {
+    const ALL: [Self; 3] = [Self::Read, Self::Background, Self::Deletion];
+
+    /// A shorter commit never makes this work pause.
+    const fn delayed_min(self) -> Duration {
+        match self {
+            Self::Read => DELAYED_FOR_READS_MIN,
+            Self::Background | Self::Deletion => DELAYED_MIN,
+        }
+    }
+}
+
 /// The pauses of one drive.
 #[derive(Default, Debug)]
 pub struct Pacer {
@@ -52,7 +66,8 @@ pub struct Pacer {
     reads: ReadLimit,
     /// When the last read ended.
     read_at: Instant,
-    paced_commits: u64,
+    /// For how many more commits each kind of work is paced.
+    paced_commits: [u64; 3],
     /// When the last request of other work ended.
     worked_at: Instant,
     credit_bytes: [usize; 3],
@@ -70,21 +85,25 @@ impl Pacer {
         }
         let took = now.since(began);
         let delayed = (self.usual * 2).max(DELAYED_MIN);
-        self.paced_commits = self.paced_commits.saturating_sub(1);
+        self.paced_commits = self.paced_commits.map(|commits| commits.saturating_sub(1));
         let commit = Commit { began, ended: now, is_beside_reads: self.read_at >= began };
         // A delay is first blamed on a raised read limit. Pauses are for a drive that cannot handle
         // even the lowest limit.
         let is_limit_suspect = commit.is_beside_reads && self.reads.was_raised_at(began);
         let usual = self.is_usual_known.then_some(self.usual);
-        self.reads.committed(commit, usual, self.paced_commits == 0);
+        self.reads.committed(commit, usual, self.paced_commits == [0; 3]);
         if is_alone {
             let sum = self.usual.as_nanos() * 15 + took.min(delayed).as_nanos();
             self.usual = Duration::from_nanos((sum / 16) as u64);
         } else if took >= delayed && !is_limit_suspect {
-            // A long commit has delayed many requests.
-            let times = (took.as_nanos() / delayed.as_nanos()) as u64;
-            self.paced_commits =
-                (self.paced_commits + times * PACED_COMMITS).min(PACED_COMMITS_MAX);
+            // Consumers must not pay for other work, or for reads that began while the drive had no commits.
+            let are_reads_suspect = commit.is_beside_reads && self.reads.was_limited_at(began);
+            for work in Work::ALL.into_iter().filter(|it| *it != Work::Read || are_reads_suspect) {
+                // A long commit has delayed many requests.
+                let times = (took.as_nanos() / delayed.max(work.delayed_min()).as_nanos()) as u64;
+                let paced = &mut self.paced_commits[work as usize];
+                *paced = (*paced + times * PACED_COMMITS).min(PACED_COMMITS_MAX);
+            }
         }
         if now.since(self.halved_at) >= CREDIT_HALF_LIFE {
             self.credit_bytes = self.credit_bytes.map(|bytes| bytes / 2);
@@ -104,7 +123,7 @@ impl Pacer {
         let credit = &mut self.credit_bytes[work as usize];
         if let Some(left) = credit.checked_sub(bytes) {
             *credit = left;
-        } else if self.paced_commits > 0 {
+        } else if self.paced_commits[work as usize] > 0 {
             let until = &mut self.paused_until[work as usize];
             *until = now.after((now.since(began) * PAUSE_FACTOR).min(PAUSE_MAX)).max(*until);
         }
@@ -130,20 +149,20 @@ impl Pacer {
 mod tests {
     use super::*;
 
-    const READ_BYTES: usize = 512 << 10;
+    const REQUEST_BYTES: usize = 512 << 10;
 
-    /// How many of 100 reads are followed by a pause. Each ends during a commit of `bytes`. The times are in microseconds.
-    fn pauses(pacer: &mut Pacer, bytes: usize, alone: u64, beside: u64) -> usize {
+    /// How many of 100 requests are followed by a pause. Each ends during a commit of `bytes`. The times are in microseconds.
+    fn pauses(pacer: &mut Pacer, work: Work, bytes: usize, alone: u64, beside: u64) -> usize {
         let mut now = pacer.worked_at.after(PAUSE_MAX);
-        let mut commit = |has_read| {
+        let mut commit = |has_work| {
             let began = now.after(PAUSE_MAX);
-            now = began.after(Duration::from_micros(if has_read { beside } else { alone }));
-            if has_read {
-                pacer.worked(Work::Read, READ_BYTES, began, now);
+            now = began.after(Duration::from_micros(if has_work { beside } else { alone }));
+            if has_work {
+                pacer.worked(work, REQUEST_BYTES, began, now);
             }
             pacer.committed(bytes, began, now);
             assert!(pacer.paused_until(Work::Deletion) < now);
-            pacer.paused_until(Work::Read) > now
+            pacer.paused_until(work) > now
         };
         (0..PACED_COMMITS_MAX + 100).filter(|count| commit(*count >= PACED_COMMITS_MAX)).count()
     }
@@ -151,14 +170,41 @@ mod tests {
     #[test]
     fn work_pauses_only_while_it_delays_commits() {
         let mut pacer = Pacer::default();
-        assert_eq!(pauses(&mut pacer, 0, 300, 1_000), 99);
-        assert_eq!(pauses(&mut pacer, 0, 30, 400), 0);
-        assert_eq!(pauses(&mut pacer, 0, 4_000, 7_000), 0);
+        assert_eq!(pauses(&mut pacer, Work::Background, 0, 300, 1_000), 99);
+        assert_eq!(pauses(&mut pacer, Work::Background, 0, 30, 400), 0);
+        assert_eq!(pauses(&mut pacer, Work::Background, 0, 4_000, 7_000), 0);
+    }
+
+    #[test]
+    fn reads_pause_only_while_commits_stall() {
+        let pauses = |alone, beside| pauses(&mut Pacer::default(), Work::Read, 0, alone, beside);
+        assert_eq!(pauses(300, 19_000), 0);
+        assert_eq!(pauses(300, 20_000), 99);
+        assert_eq!(pauses(15_000, 29_000), 0);
+    }
+
+    #[test]
+    fn reads_do_not_pause_for_a_stall_that_pauses_cannot_prevent() {
+        let at = |ms| Instant(0).after(Duration::from_millis(ms));
+        let pauses_after = |work, began| {
+            let mut pacer = Pacer::default();
+            pacer.committed(0, at(1_000), at(1_001));
+            pacer.worked(work, REQUEST_BYTES, at(began), at(began + 50));
+            pacer.committed(0, at(began), at(began + 50));
+            pacer.worked(Work::Read, REQUEST_BYTES, at(began + 50), at(began + 51));
+            pacer.paused_until(Work::Read) > at(began + 51)
+        };
+        assert!(pauses_after(Work::Read, 1_010));
+        assert!(!pauses_after(Work::Background, 1_010));
+        assert!(!pauses_after(Work::Read, 5_000), "the first commit after an idle time");
     }
 
     #[test]
     fn work_keeps_ahead_of_producers() {
-        assert_eq!(pauses(&mut Pacer::default(), READ_BYTES / 2, 300, 10_000), 0);
-        assert!(pauses(&mut Pacer::default(), READ_BYTES / 4, 300, 10_000) > 40);
+        for (work, beside) in [(Work::Background, 10_000), (Work::Read, 20_000)] {
+            let pauses = |bytes| pauses(&mut Pacer::default(), work, bytes, 300, beside);
+            assert_eq!(pauses(REQUEST_BYTES / 2), 0);
+            assert!(pauses(REQUEST_BYTES / 4) > 40);
+        }
     }
 }

@@ -187,6 +187,7 @@ fn the_shards_of_a_directory_share_its_checkpoints() {
 /// The disk is ten times as slow beside the reader as it was before.
 #[test]
 fn a_replay_that_delays_commits_pauses() {
+    const STALL: Duration = Duration::from_millis(20);
     live_in(1, |control, machine| async move {
         for (store, log) in shards(1).await {
             for _ in 0..32 {
@@ -199,13 +200,13 @@ fn a_replay_that_delays_commits_pauses() {
             control.set_disk_faults(machine, faults);
         };
         let mut took = Vec::new();
-        for usual in [PAUSE, PAUSE / 10] {
+        for usual in [STALL, STALL / 10] {
             set_latency(usual);
             let shards = shards(2).await;
             for _ in 0..100 {
                 commit(&shards[1].1, 10).await;
             }
-            set_latency(PAUSE);
+            set_latency(STALL);
             let began = now();
             let log = shards[0].1.0.clone();
             let is_read = Rc::new(Cell::new(false));

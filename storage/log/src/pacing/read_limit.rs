@@ -72,6 +72,11 @@ impl ReadLimit {
         self.doublings > 0 || began < self.settled_at
     }
 
+    /// Whether a commit that started at `began` has met only reads that began under a limit. It must have been noted.
+    pub fn was_limited_at(&self, began: Instant) -> bool {
+        began >= self.limited_since
+    }
+
     /// Notes a commit. `usual` is the time of a commit without other work, if there was one.
     pub fn committed(&mut self, commit: Commit, usual: Option<Duration>, may_rise: bool) {
         let Commit { began, ended, is_beside_reads } = commit;
@@ -93,7 +98,7 @@ impl ReadLimit {
         }
         self.round.commits += 1;
         self.round.time += took;
-        self.round.has_unlimited_reads |= began < self.limited_since;
+        self.round.has_unlimited_reads |= !self.was_limited_at(began);
         if self.round.commits == ROUND_COMMITS {
             self.end_round(usual, may_rise, ended);
         }
