@@ -88,17 +88,17 @@ impl Shard {
         self.open_file(log, base, create, direct).await
     }
 
-    /// Opens a segment's file for a read that ends at the position `end`. Bytes that have left the page cache are read with
-    /// direct I/O, which saves a copy and evicts no newer records. The newest bytes leave last, so the read's last byte decides.
+    /// Opens a segment's file for a read of `positions`. Bytes that have left the page cache are read with direct I/O, which
+    /// saves a copy and evicts no newer records.
     pub async fn file_for_read(
         &self,
         log: &OpenLog,
         base: Offset,
-        end: u64,
+        positions: Range<u64>,
     ) -> Result<File, StorageError> {
         let file = self.file(log, base, false).await?;
         let has_choice = self.config.direct_io && !file.is_direct();
-        if has_choice && file.is_evicted(end.saturating_sub(1)).await {
+        if has_choice && file.is_evicted(positions, log.limit(base)).await {
             return self.open_file(log, base, false, true).await;
         }
         Ok(file)

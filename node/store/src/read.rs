@@ -517,7 +517,7 @@ impl OpenLog {
         positions: Range<u64>,
         need: Need,
     ) -> Result<Window, ReadError> {
-        let file = self.shard.file_for_read(self, base, positions.end).await?;
+        let file = self.shard.file_for_read(self, base, positions.clone()).await?;
         let position = positions.start;
         let page = position - position % PAGE_BYTES as u64;
         let skip = (position - page) as usize;

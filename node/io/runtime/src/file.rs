@@ -1,6 +1,7 @@
 //! Files, and the operations on their directories.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -69,10 +70,11 @@ impl File {
         each!(&self.0, file => file.is_direct())
     }
 
-    /// Whether the page cache lacks the byte at `offset`. The file must not have O_DIRECT.
-    pub async fn is_evicted(&self, offset: u64) -> bool {
+    /// Whether the bytes at `positions` have left the page cache. That is a guess from samples, for a file that is only appended
+    /// to, and is written up to `end`. The kernel stops reading ahead in the file, which must not have O_DIRECT.
+    pub async fn is_evicted(&self, positions: Range<u64>, end: u64) -> bool {
         assert!(!self.is_direct(), "a direct read does not use the page cache");
-        each!(&self.0, file => file.is_evicted(offset).await)
+        !positions.is_empty() && each!(&self.0, file => file.is_evicted(positions, end).await)
     }
 
     /// fdatasync: puts the data, and what is needed to read it again, on stable storage.

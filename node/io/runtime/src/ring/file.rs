@@ -1,8 +1,10 @@
 //! Operations on files.
 
+use std::cell::Cell;
 use std::ffi::CString;
 use std::io;
 use std::mem::MaybeUninit;
+use std::ops::Range;
 use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -37,6 +39,8 @@ struct Descriptor {
     /// Files with O_DSYNC are journals, whose blocks are written with zeros first.
     is_overwritten: bool,
     disk: usize,
+    /// The bytes before this position count as evicted from the page cache.
+    evicted_below: Cell<u64>,
 }
 
 impl Descriptor {
@@ -70,17 +74,25 @@ impl File {
         let disk = disk_of(path);
         let path = CString::new(path.as_os_str().as_bytes())?;
         let fd = submit(Open { path, disk, flags, opened: None }).await.opened.expect("done")?;
-        let is_direct = options.direct;
-        let is_overwritten = options.dsync;
-        Ok(Self(Rc::new(Descriptor { fd: Some(Arc::new(fd)), is_direct, is_overwritten, disk })))
+        Ok(Self(Rc::new(Descriptor {
+            fd: Some(Arc::new(fd)),
+            is_direct: options.direct,
+            is_overwritten: options.dsync,
+            disk,
+            evicted_below: Cell::new(0),
+        })))
     }
 
     pub(crate) fn is_direct(&self) -> bool {
         self.0.is_direct
     }
 
-    pub(crate) async fn is_evicted(&self, offset: u64) -> bool {
-        super::page_cache::is_evicted(self, offset).await
+    pub(crate) async fn is_evicted(&self, positions: Range<u64>, end: u64) -> bool {
+        super::page_cache::is_evicted(self, positions, end).await
+    }
+
+    pub(super) fn evicted_below(&self) -> &Cell<u64> {
+        &self.0.evicted_below
     }
 
     pub(super) fn disk(&self) -> usize {

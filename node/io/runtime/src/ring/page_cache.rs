@@ -6,13 +6,19 @@
 //! dirty pages can hold up a direct write of another file.
 
 use std::io::{self, IoSlice, IoSliceMut};
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 
 use bytes::Bytes;
-use rustix::io::{Errno, ReadWriteFlags};
+use rustix::fs::{Advice, fadvise};
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use super::disks::{Lane, disks};
 use super::file::File;
+use crate::random_u64;
+
+/// How far the second sample of [`is_evicted`] is ahead of the first.
+const SAMPLED_AHEAD_BYTES: u64 = 4 << 20;
 
 /// Performs the writes in their order. All files are on one disk.
 pub(crate) async fn write_cached(writes: Vec<(File, Vec<Bytes>, u64)>) -> Vec<io::Result<()>> {
@@ -54,16 +60,31 @@ fn write_all(fd: &OwnedFd, parts: &[Bytes], mut offset: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a read of the byte at `offset` would wait for the drive. A file system that does not know RWF_NOWAIT says no.
+/// Whether the bytes at `positions` have left the page cache. The oldest bytes of a log leave first, so a second sample from
+/// further ahead, but below `end`, saves the next questions.
 ///
-/// io_uring cannot ask this, because its workers ignore that flag. The shard cannot either: newer kernels begin to read the
-/// missing page, and may wait for a place in the device's queue.
-pub(super) async fn is_evicted(file: &File, offset: u64) -> bool {
+/// The shard cannot ask itself, because it might wait for the device's queue. Nor can io_uring: its workers ignore RWF_NOWAIT.
+pub(super) async fn is_evicted(file: &File, positions: Range<u64>, end: u64) -> bool {
+    if positions.end <= file.evicted_below().get() {
+        return true;
+    }
+    // Newer kernels begin to read a missing page. With fixed samples, the next reader would find just those pages.
+    let back = 1 + random_u64() % (positions.end - positions.start);
+    let near = positions.end - back;
+    let far = end.clamp(positions.end, positions.end + SAMPLED_AHEAD_BYTES) - back;
     let fd = file.shared_fd();
     let ask = move || {
-        let mut byte = [0];
-        let vectors = &mut [IoSliceMut::new(&mut byte)];
-        rustix::io::preadv2(&fd, vectors, offset, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN)
+        // The kernel would read ahead of a reader that has once used the page cache, and so keep that reader there.
+        let _ = fadvise(&fd, 0, None, Advice::Random);
+        would_wait(&fd, near).then(|| if would_wait(&fd, far) { far } else { near })
     };
-    Lane { disk: file.disk(), is_transfer: true }.threads().ask(ask).await
+    let evicted = Lane { disk: file.disk(), is_transfer: true }.threads().ask(ask).await;
+    evicted.inspect(|position| file.evicted_below().set(*position)).is_some()
+}
+
+/// Whether a read of this byte would wait for the drive. A file system without RWF_NOWAIT says no.
+fn would_wait(fd: &OwnedFd, offset: u64) -> bool {
+    let mut byte = [0];
+    let vectors = &mut [IoSliceMut::new(&mut byte)];
+    preadv2(fd, vectors, offset, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN)
 }

@@ -13,6 +13,7 @@ use super::world::{Machine, State, Writing, here, is_alive, with};
 use crate::{Buffer, OpenOptions, PAGE_BYTES};
 use bytes::Bytes;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -106,8 +107,8 @@ impl File {
     }
 
     /// As `crate::File::is_evicted`. Each second page counts as evicted, so that readers take both ways.
-    pub fn is_evicted(&self, offset: u64) -> impl Future<Output = bool> {
-        let page = offset / PAGE_BYTES as u64;
+    pub fn is_evicted(&self, positions: Range<u64>, _end: u64) -> impl Future<Output = bool> {
+        let page = (positions.end - 1) / PAGE_BYTES as u64;
         std::future::ready((self.0.inode + page).is_multiple_of(2))
     }
 

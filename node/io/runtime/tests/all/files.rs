@@ -86,18 +86,21 @@ fn bytes_are_evicted_only_after_they_have_left_the_page_cache() {
         let path = folder.join("file");
         let file = File::open(&path, NEW).await.unwrap();
         file.write_at(vec![pattern(1, BYTES as usize).into()], 0).await.unwrap();
-        assert!(!file.is_evicted(BYTES - 1).await);
-        assert!(!file.is_evicted(BYTES).await, "nothing is read past the end");
+        assert!(!file.is_evicted(0..BYTES, BYTES).await);
+        assert!(!file.is_evicted(BYTES..BYTES + 1, BYTES).await, "nothing is read past the end");
 
         file.sync().await.unwrap();
         let other = std::fs::File::open(&path).unwrap();
         rustix::fs::fadvise(other, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        file.write_at(vec![pattern(2, 1 << 20).into()], BYTES).await.unwrap();
+        let end = BYTES + (1 << 20);
         // A fast drive may deliver a page before the kernel looks at it again.
         let mut evicted = 0;
-        for mib in 1..BYTES >> 20 {
-            evicted += usize::from(file.is_evicted(mib << 20).await);
+        for mib in 0..BYTES >> 20 {
+            evicted += usize::from(file.is_evicted(mib << 20..(mib + 1) << 20, end).await);
         }
         assert!(evicted > 0);
+        assert!(!file.is_evicted(BYTES..end, end).await, "newer bytes are still cached");
     });
 }
 
