@@ -11,7 +11,7 @@ use super::clients::{Producer, Style};
 use super::ledger::TopicPartition;
 use super::run::{Client, Run};
 use super::table::Kind;
-use super::{UNDISTURBED, backups, commands, consumers, copies, groups, guests, registry};
+use super::{UNDISTURBED, backups, commands, consumers, copies, groups, guests, large, registry};
 use crate::scenarios::transactions::mirrored::read;
 
 /// How long one attempt to read a topic may take.
@@ -24,6 +24,7 @@ const BACKLOG_AFTER: Duration = Duration::from_secs(50);
 pub async fn finish(run: &Run) {
     copies::come_home(run).await;
     audit(run).await;
+    large::enlarge_small_disks(run);
     run.clients.is_quiet.set(false);
     join_all(run.partitions().into_iter().map(|it| use_again(run, it)), usize::MAX).await;
     sleep(UNDISTURBED).await;

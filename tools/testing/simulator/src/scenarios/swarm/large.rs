@@ -46,6 +46,14 @@ pub async fn fill_small_disks(run: &Run) {
     }
 }
 
+/// Adds space for the end of a run, in which producers go on until the slowest consumer has its backlog.
+pub fn enlarge_small_disks(run: &Run) {
+    let site = run.site();
+    let Some(capacity) = site.capacity.get() else { return };
+    site.capacity.set(Some(capacity + FREE_BYTES));
+    site.members.iter().for_each(|it| run.control.set_capacity(it.machine, site.capacity.get()));
+}
+
 /// Consumers and producers behind slow links move one large batch each. They finish, unless their broker has a fault.
 pub async fn use_slow_links(run: &Run) {
     let topic = "large";

@@ -8,8 +8,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flowstone_batch::BatchBuilder;
-use flowstone_runtime::{random_u64, wall_clock};
+use flowstone_runtime::{random_u64, sleep, wall_clock};
 use flowstone_types::{LeaderEpoch, NodeId, Offset, ProducerId, Timestamp};
+use flowstone_wire::ErrorCode;
 use flowstone_wire::client::Request;
 
 use super::answers::Expected;
@@ -226,8 +227,18 @@ impl Clients {
             wanted.partition_max_bytes = bytes_max as i32;
             request
         };
-        let (response, expected) = self.ask(topic, node, request).await?;
+        let (response, mut expected) = self.ask(topic, node, request).await?;
         let answer = &response.responses[0].partitions[0];
+        let last = *expected.states.last().expect("the state at the request");
+        if code(answer.error_code) == ErrorCode::OffsetOutOfRange
+            && last.leads_in.is_some()
+            && last.local_start == last.end
+        {
+            // An empty leader that continues behind the store is the first to have that start, and shows it after its truncation.
+            sleep(PATIENCE).await;
+            expected.leader_start =
+                expected.leader_start.max(self.run.twins.borrow().of[&last.id].leader_start());
+        }
         let next = expected.check_fetch(offset, bytes_max, answer);
         let error = code(answer.error_code);
         let tier = if offset < expected.states[0].local_start { "remote" } else { "local" };
@@ -271,8 +282,7 @@ impl Clients {
         // Otherwise, the answer may be of a new topic with this name.
         self.run.cluster.partition(topic).filter(|(current, _)| *current == id)?;
         let twin = &self.run.twins.borrow().of[&id];
-        let of_leaders = twin.states.values().flatten().filter(|it| it.leads_in.is_some());
-        let leader_start = of_leaders.fold(leader.start, |start, it| start.max(it.start));
+        let leader_start = twin.leader_start().max(leader.start);
         Some((
             response,
             Expected {

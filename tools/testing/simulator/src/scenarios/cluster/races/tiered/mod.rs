@@ -230,7 +230,12 @@ impl Run {
         for topic in TOPICS {
             reach("a replica stays out of sync", async || self.is_in_sync(topic)).await;
         }
-        self.discard_lost_history().await;
+        self.discard_lost_history(&mut clients).await;
+        if self.is_store_ahead() {
+            // The leader may still continue behind the store. Its followers then need the store too, as in Kafka.
+            sleep(Duration::from_millis(2 * HANGS_MS_MAX)).await;
+            reach("a replica stays out of sync", async || self.is_in_sync(RISKY)).await;
+        }
         self.store.set(Health::Hanging);
         for topic in TOPICS {
             reach("a hanging store stops local writes or reads", async || {
@@ -257,9 +262,19 @@ impl Run {
         reach("deleted segments stay in the store", async || self.is_swept()).await;
     }
 
+    /// Only an unclean election leaves a leader behind the store.
+    fn is_store_ahead(&self) -> bool {
+        self.leader(RISKY).is_some_and(|(_, leader)| {
+            self.store
+                .segments()
+                .iter()
+                .any(|(_, it)| it.partition == leader.id && it.end > leader.end)
+        })
+    }
+
     /// An empty replica that is elected during an outage uses the store's offsets again. It then refuses records until the
     /// operator has chosen between its records and those of the store.
-    async fn discard_lost_history(&self) -> Option<()> {
+    async fn discard_lost_history(&self, clients: &mut Clients) -> Option<()> {
         let (id, _) = self.cluster.partition(RISKY)?;
         let first = self.twins.borrow().of.get(&id)?.logs.values().next_back()?.first()?.header;
         let has_begun_anew = first.base_offset == Offset::ZERO
@@ -269,6 +284,10 @@ impl Run {
             sleep(Duration::from_millis(HANGS_MS_MAX)).await;
             self.cluster.control.note("discards the segments of a lost history");
             self.store.discard(id, first.leader_epoch);
+            reach("a discard does not end the refusal", async || {
+                clients.write_and_read(RISKY).await
+            })
+            .await;
         }
         Some(())
     }

@@ -184,6 +184,12 @@ impl Twins {
 }
 
 impl Twin {
+    /// The highest log start that a leader has had.
+    pub fn leader_start(&self) -> Offset {
+        let of_leaders = self.states.values().flatten().filter(|it| it.leads_in.is_some());
+        of_leaders.map(|it| it.start).max().unwrap_or(Offset::ZERO)
+    }
+
     /// Copies what a leader has just appended.
     fn follow(&mut self, led: LeaderEpoch, state: ReplicaState, log: &Log) {
         // A leader that has continued behind the store's end has a longer history, and no earlier local record.
