@@ -43,14 +43,15 @@ fn path(shard: &Shard) -> PathBuf {
 ///
 /// Call this before the directories are opened. That removes the evidence, and this start may end before the broker registers.
 pub async fn remove_if_refuted(metadata_dir: &Path, dirs: Vec<(&Path, Uuid)>) -> io::Result<()> {
-    let run = read_in(metadata_dir).await;
+    let ids = dirs.iter().map(|(_, id)| *id).collect();
+    let run = read_in(metadata_dir, &ids).await;
     let expected = last_use(metadata_dir).await;
     for (dir, id) in dirs {
         if is_cut_allowed(dir).await {
             return remove(metadata_dir).await;
         }
         // An added directory is not listed. A file that lists its own directory is a copy, which may lack topics.
-        let is_listed = run.as_ref().is_some_and(|run| run.except.contains(&id));
+        let is_listed = run.as_ref().is_some_and(|run| run.dirs.contains(&id));
         if is_listed && (dir == metadata_dir || last_use(dir).await != expected) {
             warn!(
                 "{} and {} were not left by the same shutdown or crash, so one may be an older copy: the replicas of this broker are not eligible to lead until they are in sync",
@@ -66,11 +67,11 @@ pub async fn remove_if_refuted(metadata_dir: &Path, dirs: Vec<(&Path, Uuid)>) ->
 /// The broker epoch of the last run in a log directory, and the marker of that run's clean shutdown.
 async fn last_use(dir: &Path) -> (Option<i64>, Option<Vec<u8>>) {
     let marker = fs::read(&dir.join(names::CLEAN_SHUTDOWN)).await.ok();
-    (read_in(dir).await.map(|run| run.epoch), marker)
+    (read_in(dir, &BTreeSet::new()).await.map(|run| run.epoch), marker)
 }
 
-async fn read_in(dir: &Path) -> Option<FlushedRun> {
-    decode(&fs::read(&dir.join(names::FLUSHED)).await.ok()?)
+async fn read_in(dir: &Path, dir_ids: &BTreeSet<Uuid>) -> Option<FlushedRun> {
+    decode(&fs::read(&dir.join(names::FLUSHED)).await.ok()?, dir_ids)
 }
 
 /// Reads what the last process has left. A file that cannot be read shows nothing. Neither the file nor a clean shutdown counts
@@ -87,7 +88,8 @@ pub async fn read(broker: &Broker) {
             return;
         }
     }
-    let run = read_in(broker.node.metadata_dir.path()).await;
+    let ids = broker.node.dirs.iter().map(LogDir::directory_id).collect();
+    let run = read_in(broker.node.metadata_dir.path(), &ids).await;
     broker.membership().last_run.replace(run);
 }
 
@@ -97,9 +99,9 @@ pub async fn begin(broker: &Rc<Broker>, image: &Image) {
     let is_other = |dir: &&LogDir| dir.path() != node.metadata_dir.path();
     let online = node.dirs.iter().filter(|dir| dir.failure().is_none());
     let others: Vec<_> = online.filter(is_other).collect();
-    let mut except = weak_topics(image, image.topics.iter());
-    except.extend(others.iter().map(|dir| dir.directory_id()));
-    let run = FlushedRun { epoch: node.broker_epoch(), except };
+    let except = weak_topics(image, image.topics.iter());
+    let dirs = others.iter().map(|dir| dir.directory_id()).collect();
+    let run = FlushedRun { epoch: node.broker_epoch(), except, dirs };
     let run = is_default_flushed(broker, image).then_some(run);
     if let Some(run) = &run {
         for dir in others {
@@ -126,10 +128,8 @@ pub async fn follow(broker: &Broker, image: &Image, delta: &Delta) {
         if weak.is_subset(&run.except) {
             return;
         }
-        run.except.retain(|id| {
-            let is_dir = broker.node.dirs.iter().any(|dir| dir.directory_id() == *id);
-            is_dir || image.topics.with_id(*id).is_some() || image.kept.with_id(*id).is_some()
-        });
+        run.except
+            .retain(|id| image.topics.with_id(*id).is_some() || image.kept.with_id(*id).is_some());
         run.except.extend(weak);
         Some(run)
     } else {
@@ -252,14 +252,18 @@ async fn remove(metadata_dir: &Path) -> io::Result<()> {
 
 fn encode(run: &FlushedRun) -> String {
     let lines = [VERSION.to_owned(), run.epoch.to_string()].into_iter();
-    lines.chain(run.except.iter().map(Uuid::to_string)).map(|line| line + "\n").collect()
+    let ids = run.except.iter().chain(&run.dirs);
+    lines.chain(ids.map(Uuid::to_string)).map(|line| line + "\n").collect()
 }
 
-fn decode(bytes: &[u8]) -> Option<FlushedRun> {
+/// The file does not mark which ids are directories. So an id counts as a topic unless it is in `dir_ids`.
+fn decode(bytes: &[u8], dir_ids: &BTreeSet<Uuid>) -> Option<FlushedRun> {
     let mut lines = str::from_utf8(bytes).ok()?.strip_suffix('\n')?.lines();
     lines.next().filter(|version| *version == VERSION)?;
     let epoch = lines.next()?.parse().ok()?;
-    Some(FlushedRun { epoch, except: lines.map(|id| id.parse().ok()).collect::<Option<_>>()? })
+    let ids: Vec<Uuid> = lines.map(|id| id.parse().ok()).collect::<Option<_>>()?;
+    let (dirs, except) = ids.into_iter().partition(|id| dir_ids.contains(id));
+    Some(FlushedRun { epoch, except, dirs })
 }
 
 #[cfg(test)]
@@ -268,11 +272,12 @@ mod tests {
 
     #[test]
     fn only_a_whole_file_of_this_version_is_believed() {
-        let run = FlushedRun { epoch: 42, except: [Uuid(7)].into() };
-        let text = "0\n42\nAAAAAAAAAAAAAAAAAAAABw\n";
-        assert_eq!((&*encode(&run), decode(text.as_bytes())), (text, Some(run)));
+        let run = FlushedRun { epoch: 42, except: [Uuid(7)].into(), dirs: [Uuid(6)].into() };
+        let dir_ids = [Uuid(5), Uuid(6)].into();
+        let text = "0\n42\nAAAAAAAAAAAAAAAAAAAABw\nAAAAAAAAAAAAAAAAAAAABg\n";
+        assert_eq!((&*encode(&run), decode(text.as_bytes(), &dir_ids)), (text, Some(run)));
         for wrong in ["", "0\n4", "1\n42\n", "0\n42\nAAAA\n"] {
-            assert_eq!(decode(wrong.as_bytes()), None, "{wrong:?}");
+            assert_eq!(decode(wrong.as_bytes(), &dir_ids), None, "{wrong:?}");
         }
     }
 }

@@ -68,8 +68,10 @@ pub struct Membership {
 pub struct FlushedRun {
     /// The broker epoch of the run.
     pub epoch: i64,
-    /// The topics that had a weaker `flowstone.durability` at some time, and the log directories that need a copy of the file.
+    /// The topics that had a weaker `flowstone.durability` at some time.
     pub except: BTreeSet<Uuid>,
+    /// The log directories that need a copy of the file.
+    pub dirs: BTreeSet<Uuid>,
 }
 
 impl Membership {
