@@ -38,8 +38,7 @@ pub async fn fill_small_disks(run: &Run) {
     create_unjudged(run, topic, count as i32, usize::MAX).await;
     let used = site.members.iter().map(|it| run.control.disk_used(it.machine)).max();
     let of_other_disk = if run.has("two-disks") { OTHER_JOURNALS_BYTES } else { 0 };
-    site.capacity.set(used.map(|it| it + of_other_disk + FREE_BYTES));
-    site.members.iter().for_each(|it| run.control.set_capacity(it.machine, site.capacity.get()));
+    set_capacity(run, used.map(|it| it + of_other_disk + FREE_BYTES));
     let batch = one_record(&vec![7; 150_000 + random_u64() as usize % 300_000]);
     for number in 0..FILLED_BYTES / batch.len() as u64 {
         write(run, TopicPartition { topic, index: (number % count) as i32 }, &batch).await;
@@ -48,10 +47,15 @@ pub async fn fill_small_disks(run: &Run) {
 
 /// Adds space for the end of a run, in which producers go on until the slowest consumer has its backlog.
 pub fn enlarge_small_disks(run: &Run) {
+    if let Some(capacity) = run.site().capacity.get() {
+        set_capacity(run, Some(capacity + FREE_BYTES));
+    }
+}
+
+fn set_capacity(run: &Run, capacity: Option<u64>) {
     let site = run.site();
-    let Some(capacity) = site.capacity.get() else { return };
-    site.capacity.set(Some(capacity + FREE_BYTES));
-    site.members.iter().for_each(|it| run.control.set_capacity(it.machine, site.capacity.get()));
+    site.capacity.set(capacity);
+    site.members.iter().for_each(|it| run.control.set_capacity(it.machine, capacity));
 }
 
 /// Consumers and producers behind slow links move one large batch each. They finish, unless their broker has a fault.
