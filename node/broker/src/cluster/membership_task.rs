@@ -76,24 +76,16 @@ pub async fn join(broker: &Rc<Broker>, quorum: &MetadataQuorum) -> anyhow::Resul
             spawn(witness::keep_resigning(quorum.clone()));
         }
     }
+    if node.config.roles.broker && starts_alone(broker, quorum).await {
+        return join_alone(broker, quorum).await;
+    }
+    clock::compare_with_last_run_in_cluster(broker).await;
     if !node.config.roles.broker {
-        clock::compare_with_last_run_in_cluster(broker).await;
         while quorum.leader().id.is_none() {
             quorum.leader_changed().await;
         }
         return Ok(());
     }
-    while quorum.is_only_voter() && !quorum.is_active() {
-        quorum.leader_changed().await;
-    }
-    if quorum.is_only_voter() {
-        // The image on disk may lack the brokers that have registered last.
-        quorum.followed(quorum.committed_end()).await;
-    }
-    if is_alone(broker, quorum) {
-        return join_alone(broker, quorum).await;
-    }
-    clock::compare_with_last_run_in_cluster(broker).await;
     flushed_run::read(broker).await;
     // Controllers that were formatted again must not get a registration. Without a leader, `register` says why it waits.
     let until = now().after(COMPARISON_MAX);
@@ -138,6 +130,18 @@ async fn open_logs(broker: &Rc<Broker>, quorum: &MetadataQuorum) {
     quorum_task::open_logs(broker).await;
     recovered_logs::find(broker, new).await;
     spawn(quorum.clone().bypass_hanging_disk());
+}
+
+/// Waits until a starting node can tell whether it [`is_alone`].
+async fn starts_alone(shard: &Shard, quorum: &MetadataQuorum) -> bool {
+    while quorum.is_only_voter() && !quorum.is_active() {
+        quorum.leader_changed().await;
+    }
+    if quorum.is_only_voter() {
+        // The image on disk may lack the brokers that have registered last.
+        quorum.followed(quorum.committed_end()).await;
+    }
+    is_alone(shard, quorum)
 }
 
 /// Whether this node decides about no other: it is the only controller and the only broker.
