@@ -38,7 +38,7 @@ One daemon, no JVM: clients, tools and dashboards for Apache Kafka work
 with it unchanged. A record is acknowledged once it is on stable storage."""
 # Debian's and RPM's names of the processor.
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
-# The newest symbols that RHEL 9 has, the oldest of the systems in docs/install.md.
+# The newest symbols that RHEL 9 has, the oldest of the systems in docs/servers.md.
 OLDEST = {"GLIBC": (2, 34), "GCC": (7, 0)}
 # Debian's own libraries. A compiler from elsewhere may put its libgcc before them in ld.so.conf.
 DEBIAN_LIBRARIES = f"/lib/{platform.machine()}-linux-gnu"
@@ -182,7 +182,8 @@ def add_programs(tree: Tree, debug: Tree, binaries: Path) -> list[str]:
 
 
 def without_source_links(page: str) -> str:
-    """A page of the manual. Links to other files of the source tree would lead nowhere, so they become text."""
+    """A page of the manual, which has ARCHITECTURE.md beside it. Links to other files of the source tree would lead nowhere, so they become text."""
+    page = page.replace("](../ARCHITECTURE.md", "](ARCHITECTURE.md")
     return re.sub(r"!?\[([^]]*)\]\(\.\./([^)]*)\)", r"\1 (`\2` in the source tree)", page)
 
 
@@ -224,6 +225,7 @@ def add_shared_files(tree: Tree, product: Product, work: Path) -> None:
     docs = f"usr/share/doc/{product.name}"
     for page in sorted((REPO / "docs").iterdir()):
         tree.add(f"{docs}/{page.name}", without_source_links(page.read_text()) if page.suffix == ".md" else page)
+    tree.add(f"{docs}/ARCHITECTURE.md", (REPO / "ARCHITECTURE.md").read_text().replace("](docs/", "]("))
     tree.add_compressed(f"{docs}/changelog", (REPO / "CHANGELOG.md").read_bytes())
     tree.add_compressed(f"{docs}/third-party-licences", notices.text(REPO, product.module is not None).encode())
     if product.module:

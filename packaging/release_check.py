@@ -18,7 +18,7 @@ class System:
     install: str
 
 
-# The oldest systems of docs/install.md. AlmaLinux has the libraries of RHEL.
+# The oldest systems of docs/servers.md. AlmaLinux has the libraries of RHEL.
 SYSTEMS = {
     ".deb": System("debian:12", "apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install --yes"),
     ".rpm": System("almalinux:9", "dnf install --assumeyes"),

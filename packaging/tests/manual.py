@@ -1,4 +1,4 @@
-"""The steps of docs/install.md, as they stand there, on the hosts of ssh_hosts.py. Those have no disk to prepare."""
+"""The steps of docs/install.md and docs/servers.md, as they stand there, on the hosts of ssh_hosts.py. Those have no disk to prepare."""
 
 import json
 import os
@@ -13,9 +13,9 @@ from observed import PROMETHEUS, until
 from quick_build import packages
 from ssh_hosts import ANSIBLE, Hosts, name
 
-PAGE = REPO / "docs/install.md"
-# The page's inventory names it.
-VERSION = "0.5.0"
+PAGES = "".join((REPO / "docs" / page).read_text() for page in ("install.md", "servers.md"))
+# The inventory of install.md names it.
+VERSION = "0.6.0"
 
 needs_hosts = pytest.mark.skipif(
     os.geteuid() != 0 or not shutil.which("systemd-nspawn") or not PROMETHEUS.exists() or not ANSIBLE.exists(),
@@ -25,7 +25,7 @@ needs_hosts = pytest.mark.skipif(
 
 def block(*words: str) -> str:
     """The one block of code that has these words."""
-    (found,) = (text for text in re.findall(r"^```\w*\n(.*?)^```", PAGE.read_text(), re.M | re.S) if all(word in text for word in words))
+    (found,) = (text for text in re.findall(r"^```\w*\n(.*?)^```", PAGES, re.M | re.S) if all(word in text for word in words))
     return str(found)
 
 

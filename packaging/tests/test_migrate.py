@@ -14,7 +14,7 @@ from ssh_hosts import Hosts, name
 
 LIBS = BUILD / "clients/kafka/libs"
 GAP_SECONDS_MAX = 5
-# While Kafka coordinates the transactions, only this setting ends librdkafka's wait for a lost group coordinator (docs/transactions.md).
+# While Kafka coordinates the transactions, only this setting ends librdkafka's wait for a lost group coordinator (docs/clients.md).
 CLIENT = "transactional_client.py connections.max.idle.ms=1000"
 JAVA = "/usr/bin/java -Xmx256m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Dlog4j2.configurationFile=/etc/kafka/log4j2.properties -cp '/opt/kafka/libs/*'"
 UNIT = f"""

@@ -44,7 +44,7 @@ def test_alerts_fire_and_clear(tmp_path: Path) -> None:
 
 @needs_promtool
 def test_each_panel_shows_the_metrics_of_the_manual(tmp_path: Path) -> None:
-    manual = (REPO / "docs/hybrid.md").read_text().split("| metric, after")[1].split("\n\n")[0]
+    manual = (REPO / "docs/reference-metrics.md").read_text().split("| metric, after")[1].split("\n\n")[0]
     names = [name for row in manual.splitlines()[2:] for name in re.findall(r"`(\w+)`", row.split("|")[1])]
     inputs = [series("flowstone-mirror", "host", metric, "1+1x9", LABELS) for metric in ("up", *(f"flowstone_mirror_{name}" for name in names))]
     mirror_board.write(tmp_path)

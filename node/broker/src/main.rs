@@ -107,8 +107,8 @@ Examples:
   flowstoned --config server.properties
   flowstoned config --list
 
-Exit status: 0 clean shutdown, 1 failure, 2 invalid configuration or command line, 78 no usable FIPS module,
-101 a bug in Flowstone.";
+Exit status: 0 clean shutdown, 1 failure, 2 invalid configuration or command line,
+78 no usable FIPS module, 101 a bug in Flowstone.";
 
 fn main() -> ExitCode {
     flowstone_runtime::end_on_any_panic();
@@ -374,7 +374,7 @@ fn check_encryption(config: &Config, unlocked: &Unlocked) -> anyhow::Result<()> 
         match is_dir_encrypted(&Root(PathBuf::from("/")), &dir) {
             Ok(encrypted) if encrypted || !is_required => info!(dir, encrypted, "disk encryption"),
             Ok(_) => bail!(
-                "{dir} is not on an encrypted disk, and {REQUIRED}: put log.dirs on one (docs/install.md, \"Prepare the disks\")"
+                "{dir} is not on an encrypted disk, and {REQUIRED}: put log.dirs on one (docs/servers.md, \"Prepare the disks\")"
             ),
             Err(why) if is_required => {
                 bail!(

@@ -75,6 +75,6 @@ fn remedy(role: Role) -> String {
     };
     format!(
         "If other controllers have a quorum, {with_quorum}. Otherwise, stop all nodes, and run `flowstone metadata inspect` and \
-         `flowstone metadata recover`. See docs/repair.md"
+         `flowstone metadata recover`. See docs/repair-metadata.md"
     )
 }

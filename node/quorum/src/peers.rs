@@ -141,7 +141,7 @@ fn wrong_leader(response: &Response, epoch: LeaderEpoch, broker: Option<NodeId>)
     (leader >= 0 && led < epoch.0).then(|| {
         format!(
             "node {leader} leads epoch {led}, but this node has seen epoch {}. If the controllers' metadata was restored, \
-             this node has newer metadata than they have: see repair.md",
+             this node has newer metadata than they have: see repair-metadata.md",
             epoch.0
         )
     })

@@ -301,7 +301,7 @@ pub enum Effect {
 
 /// What to do if the leader lacks metadata that this node knows to be committed.
 pub const LOST_METADATA_REMEDY: &str = "This node's metadata log is unchanged, and may be the last copy: do not delete or \
-    format it. Stop all nodes, and run `flowstone metadata inspect` and `flowstone metadata recover`. See docs/repair.md";
+    format it. Stop all nodes, and run `flowstone metadata inspect` and `flowstone metadata recover`. See docs/repair-metadata.md";
 
 /// An error that a correct quorum never has. A peer has a bug, or a disk has lost data.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -2,7 +2,7 @@
 //!
 //! Their tags are far above those that Kafka assigns. A tag is unique only within its struct, and
 //! never changes once it is released.
-//! docs/extensions.md is generated from this table.
+//! The tagged fields in docs/reference-apis.md are generated from this table.
 
 use alloc::string::String;
 use core::fmt::Write;

@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_all_metrics_and_the_alerts_have_no_others() {
-        let manual = include_str!("../../../docs/hybrid.md");
+        let manual = include_str!("../../../docs/reference-metrics.md");
         for (name, _) in METRICS {
             assert!(manual.contains(&format!("`{name}`")), "{name}");
         }

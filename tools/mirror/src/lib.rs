@@ -1,4 +1,4 @@
-//! The mirror: copies topics, their configs, ACLs and group offsets from one cluster to another (docs/hybrid.md).
+//! The mirror: copies topics, their configs, ACLs and group offsets from one cluster to another (docs/mirror.md).
 //!
 //! It does no I/O and reads no clock. A [`Flow`] is one future on a [`flowstone_client::Network`], so it runs in the command
 //! `flowstone` and in the simulator. Its tasks share one `State`:

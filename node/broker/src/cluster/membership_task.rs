@@ -237,7 +237,7 @@ async fn register(broker: &Rc<Broker>) -> anyhow::Result<()> {
         {
             bail!(
                 "this broker has registered with epoch {epoch}, but its metadata has another registration with epoch {}. \
-                 Either another process has this node.id, or the controllers have older metadata than this broker: see repair.md",
+                 Either another process has this node.id, or the controllers have older metadata than this broker: see repair-metadata.md",
                 other.broker_epoch
             );
         }

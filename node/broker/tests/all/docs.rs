@@ -45,17 +45,17 @@ fn check_table(name: &str, marks: (&str, &str), table: &str) {
 
 #[test]
 fn the_table_of_apis_is_the_one_that_is_served() {
-    check_table("apis.md", APIS, &compatibility_table());
+    check_table("reference-apis.md", APIS, &compatibility_table());
 }
 
 #[test]
 fn the_table_of_permissions_is_the_one_that_is_enforced() {
-    check_table("acls.md", PERMISSIONS, &permissions_table());
+    check_table("reference-apis.md", PERMISSIONS, &permissions_table());
 }
 
 #[test]
 fn the_reference_has_every_extension_of_the_protocol() {
-    check_table("extensions.md", EXTENSIONS, &flowstone_schema::extensions::markdown());
+    check_table("reference-apis.md", EXTENSIONS, &flowstone_schema::extensions::markdown());
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn the_steps_to_tls_are_taken() {
 #[test]
 fn settings_in_the_text_are_taken() {
     let mut settings = Vec::new();
-    for name in ["install.md", "operations.md", "metrics.md", "configuration.md", "durability.md"] {
+    for name in ["servers.md", "memory.md", "metrics.md", "configuration.md", "guarantees.md"] {
         let text = std::fs::read_to_string(page(name)).unwrap();
         let code = text.split('`').skip(1).step_by(2).filter_map(|code| code.split_once('='));
         let ours = code.filter(|(key, _)| server_key(key).is_some());

@@ -169,7 +169,7 @@ impl Row {
     }
 }
 
-/// The table in docs/apis.md: every supported API, its versions, and which node answers it.
+/// The table in docs/reference-apis.md: every supported API, its versions, and which node answers it.
 pub fn compatibility_table() -> String {
     let mut table =
         String::from("| Key | API | Versions | Answered by | |\n|---:|---|---|---|---|\n");
@@ -191,7 +191,7 @@ pub fn compatibility_table() -> String {
     table
 }
 
-/// The table in docs/acls.md: the permissions that each API needs.
+/// The table in docs/reference-apis.md: the permissions that each API needs.
 pub fn permissions_table() -> String {
     let mut table = String::from("| API | Needs |\n|---|---|\n");
     for row in Api::ALL.iter().map(|api| api.row()) {

@@ -1,7 +1,7 @@
 //! The table of APIs: every fact about each supported request.
 //!
 //! `ApiVersions`, decoding, encoding, dispatch (`with_request!`), the broker's request loop, size limits,
-//! authorisation and the table in docs/apis.md use it. An API is added only when the daemon has a handler for
+//! authorisation and the table in docs/reference-apis.md use it. An API is added only when the daemon has a handler for
 //! it, so every advertised API works.
 //!
 //! CONTRIBUTING.md lists the steps to add an API.

@@ -125,7 +125,7 @@ impl Partition {
             error!(
                 topic,
                 partition,
-                "the log has leader epoch {latest}, and the metadata only {epoch}, so each produce gets FENCED_LEADER_EPOCH. The metadata is older than the log: run `flowstone metadata recover` (repair.md)"
+                "the log has leader epoch {latest}, and the metadata only {epoch}, so each produce gets FENCED_LEADER_EPOCH. The metadata is older than the log: run `flowstone metadata recover` (repair-metadata.md)"
             );
         }
         let id = self.id;

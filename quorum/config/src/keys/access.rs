@@ -11,7 +11,7 @@ other_keys! {
         "flowstone.metrics.password" Password = none, ANY, ReadOnly,
             "Password that /metrics asks for, by HTTP basic authentication.";
         "flowstone.tiered.s3.proxy" Password = none, ANY, ReadOnly,
-            "Address of an HTTP proxy to the S3 server of tiered storage.";
+            "Address of an HTTP proxy to the S3 server of tiered storage, as http://HOST:PORT.";
     }
     Treatment::NotNeeded("the type of a store is found by its content") => {
         "opa.authorizer.truststore.type" String = "PKCS12", ANY, ReadOnly,

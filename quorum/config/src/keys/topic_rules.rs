@@ -14,7 +14,7 @@ other_keys! {
         "flowstone.topic.rule.max.partitions" Int = none, at_least(1), ClusterWide,
             "Most partitions that a client may give a topic.";
         "flowstone.topic.rule.max.retention.ms" Long = none, at_least(1), ClusterWide,
-            "Longest retention.ms that a client may give a topic. It does not apply to cleanup.policy=compact.";
+            "Longest retention.ms that a client may give a topic. It does not apply if cleanup.policy is only compact.";
         "flowstone.topic.rule.min.durability" String = none, Range::OneOf(Durability::NAMES), ClusterWide,
             "Weakest flowstone.durability that a client may give a topic.";
         "flowstone.topic.rule.name.pattern" String = none, Range::Pattern, ClusterWide,

@@ -22,14 +22,19 @@ Examples:
   flowstone connections list --software librdkafka --listener APPS
 
 PRODUCED and CONSUMED are the bytes of batches since the connection was opened. Only Flowstone brokers list their connections.
+The command fails if a broker is fenced or does not answer, but still asks the others.
 The principal needs Describe on the cluster.";
 const END_EXAMPLES: &str = "\
 Examples:
   flowstone connections end --user shop --dry-run
   flowstone connections end --address 10.0.0.7 --yes
 
-Clients connect again, unless their password or their ACLs have changed. Connections between nodes are never ended.
-The principal needs Describe and Alter on the cluster.";
+Clients connect again, unless their password or their ACLs have changed. The command fails if a broker is fenced or does
+not answer, but still asks the others. The principal needs Describe and Alter on the cluster.
+
+Connections between nodes are never ended. They use the inter-broker listener or a controller listener, a node's client
+id, and a principal with ClusterAction. On these listeners, a connection also stays until it has authenticated and sent
+a request.";
 
 /// `flowstone connections`.
 #[derive(Subcommand, Debug)]

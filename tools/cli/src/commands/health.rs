@@ -21,7 +21,12 @@ Examples:
   flowstone cluster health --wait 10m
 
 The exit status is 0 if all brokers answer, all voters follow the active controller, and all replicas are in the ISR
-and take records. It is 1 otherwise. Only the topics that the principal may describe are checked.";
+and take records. It is 1 otherwise. Only the topics that the principal may describe are checked.
+
+Each log directory gets a test write, as in `cluster can-stop`, `cluster roll` and `doctor`. A node is unhealthy if a
+disk has refused records for lack of space, is read-only or has stalled for 2 s, or if its metadata lags by 5 s.
+A partition is not writable while it refuses acks=all, or while its leader waits for an unresponsive follower in the ISR.
+A new replica that is out of sync fails the check `moves`. For brokers of Apache Kafka, only the ISRs are checked.";
 /// The help of `cluster can-stop`.
 pub const CAN_STOP_EXAMPLES: &str = "\
 Examples:

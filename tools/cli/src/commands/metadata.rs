@@ -41,7 +41,7 @@ Examples:
   flowstone metadata recover -c server.properties node-*.state
 
 Stop all nodes, and run `flowstone metadata inspect` on each. Then run this command on each controller, with the same
-files. The cluster then deletes no records until `flowstone metadata confirm`. See docs/repair.md.";
+files. The cluster then deletes no records until `flowstone metadata confirm`. See docs/repair-metadata.md.";
 const RESTORE_EXAMPLES: &str = "\
 Examples:
   flowstone metadata restore --dry-run metadata.backup node-*.state
@@ -49,7 +49,7 @@ Examples:
 
 Stop all nodes, and run `flowstone metadata inspect` on each. Then run this command on each controller, with the same
 files. Configs, ACLs and quotas return to the backup. Topics, retention and credentials stay as in the latest metadata.
-The cluster then deletes no records until `flowstone metadata confirm`. See docs/repair.md.";
+The cluster then deletes no records until `flowstone metadata confirm`. See docs/repair-metadata.md.";
 const CONFIRM_EXAMPLES: &str = "\
 Examples:
   flowstone -b b4:9092 metadata confirm --dry-run

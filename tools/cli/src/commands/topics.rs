@@ -39,7 +39,10 @@ const LIST_EXAMPLES: &str = "\
 Examples:
   flowstone topics list
   flowstone topics list --internal --json
-  flowstone topics list --unused 30d";
+  flowstone topics list --unused 30d
+
+--unused lists a topic only if its replicas have not moved for that time, and all are on live Flowstone brokers.
+A topic with an idle consumer counts as used.";
 const DESCRIBE_EXAMPLES: &str = "\
 Examples:
   flowstone topics describe orders

@@ -35,7 +35,8 @@ Examples:
   flowstone users set billing --password-file new.secret --disconnect
 
 The password is read from standard input unless --password-file is given. A byte order mark and a line end are ignored.
-Without --disconnect, open connections stay authenticated. `flowstone acls add` gives the user permissions.";
+Without --disconnect, open connections stay authenticated. With it, the command fails if a broker is fenced or does not
+answer, but still asks the others. `flowstone acls add` gives the user permissions.";
 const DELETE_EXAMPLES: &str = "\
 Examples:
   flowstone users delete billing

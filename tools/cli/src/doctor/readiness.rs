@@ -93,7 +93,7 @@ fn encryption(facts: &Facts) -> Finding {
     let plain = file.dirs.iter().filter(|dir| dir.encrypted == Ok(false));
     let plain: Vec<String> = plain.map(|dir| dir.path.clone()).collect();
     if !plain.is_empty() {
-        let advice = "Whoever takes such a disk can read the records. See docs/install.md, \"Prepare the disks\".";
+        let advice = "Whoever takes such a disk can read the records. See docs/servers.md, \"Prepare the disks\".";
         return Finding::new(
             CHECK,
             State::Warning,

@@ -37,11 +37,32 @@ const CHECK_EXAMPLES: &str = "\
 Examples:
   sudo KAFKA_OPTS=\"$KAFKA_OPTS\" flowstone migration check -c /etc/kafka/server.properties
 
-Run it on each node while Kafka runs, with Kafka's KAFKA_OPTS. It checks Kafka's version, the configs of the node and of
-each topic, plugins, the JVM's security options, limits, groups, old clients, segments, the service's rights and the drives.
+Run it on each node while Kafka runs, with Kafka's KAFKA_OPTS. Without -b, it connects with the node's own credentials.
 It calls the OAuth issuers and the OPA server that the file names.
-Without -b, it connects with the node's own credentials.
-The exit status is 1 if the node cannot be migrated as it is. Warnings name what will work differently.";
+
+The exit status is 1 if the node cannot be migrated as it is, because of:
+  - Kafka before 3.9, Confluent Server, or an unfinished move from ZooKeeper
+  - a key, a keystore or a dynamic config that Flowstone would refuse or ignore
+  - a default of topics that would change, and that the file does not set
+  - a topic config that Flowstone refuses, such as segment.bytes below 1 MiB
+  - message.timestamp.difference.max.ms without the two keys that replace it
+  - an OAuth issuer or an OPA server that Flowstone cannot reach, or does not trust
+  - a truststore or a revocation check in the JVM's options, without the listener's key that does the same
+  - Strimzi's -Doauth.* options
+  - a log directory, a partition's file or a keystore that the service's user cannot open. The service has no
+    capabilities, also as root
+  - a segment that begins with message format 0 or 1
+  - a max.connections.per.ip that is too low: each shard of a follower has its own connection
+  - the consumer protocol on Kafka 3.9, or share groups and streams groups before 4.2
+
+It warns of:
+  - plugins, and other security options of the JVM
+  - another default, or a value in the file that differs from that of the running Kafka
+  - other topic configs that Kafka 4 has removed
+  - a flush that takes more than 1 ms
+  - few remaining connections or fetch sessions
+  - requests that only this Kafka accepts
+  - metrics that no other host reaches";
 const DEFAULTS_EXAMPLES: &str = "\
 Examples:
   sudo flowstone migration defaults -c /etc/kafka/server.properties
@@ -52,7 +73,12 @@ Examples:
   sudo flowstone migration check-back -c /etc/flowstone/server.properties --kafka-version 3.9
 
 It reads the node's file and its metadata log, so the node need not run.
-The exit status is 1 if that release of Kafka cannot start. Warnings name what will stop working.";
+The exit status is 1 if that release of Kafka cannot start, as with a feature level that it lacks. Warnings name
+what will stop working:
+  - mirror topics, validated topics, and deleted topics that could still be undeleted
+  - tiered topics whose export is missing or outdated
+  - revocation lists, and ACLs that deny the claims of OAuth tokens. Kafka ignores both
+  - the schema registry, the audit log, and policies in files";
 const CLEAN_UP_EXAMPLES: &str = "\
 Examples:
   sudo flowstone migration clean-up -c /etc/kafka/server.properties

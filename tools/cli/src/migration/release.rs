@@ -96,7 +96,7 @@ pub fn old_clients(versions: &ApiVersionsResponse) -> Finding {
     });
     let good = "Flowstone accepts each old request version that this node accepts";
     let advice = "Flowstone refuses these requests. Kafka's metric DeprecatedRequestsPerSec names each client software that has \
-                  sent one. See \"Old clients\" in docs/apis.md.";
+                  sent one. See \"Old clients\" in docs/clients.md.";
     judge("old clients", State::Warning, &older.collect::<Vec<_>>(), good, advice)
 }
 

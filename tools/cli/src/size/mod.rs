@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn a_large_server_carries_what_the_manual_says() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/install.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/servers.md");
         let page = std::fs::read_to_string(page).unwrap();
         let node = Hardware {
             cores: 64,
@@ -315,7 +315,7 @@ mod tests {
         ] {
             let line = page.lines().find(|line| line.starts_with(row)).expect(row);
             let (_, figures) = line.split_once("` | ").expect(row);
-            let measured: f64 = figures.split(';').next().unwrap().parse().unwrap();
+            let measured: f64 = figures.split(' ').next().unwrap().parse().unwrap();
             assert!((assumed / measured - 1.0).abs() < 0.2, "{assumed} is assumed for {line}");
         }
     }

@@ -196,4 +196,4 @@ impl Start<'_> {
     }
 }
 
-const RECOVER: &str = "If half of the voters or more have lost their volumes, recover the metadata (docs/kubernetes.md)";
+const RECOVER: &str = "If half of the voters or more have lost their volumes, recover the metadata (docs/repair-metadata.md)";

@@ -34,7 +34,7 @@ fn the_length_does_not_tell_a_short_value() {
     assert_eq!(avro("format=avro; padding=0", b"paid"), 84);
 }
 
-/// Python's `hmac` and `cryptography` have made this text by the description in docs/field-rules.md.
+/// Python's `hmac` and `cryptography` have made this text by the description in docs/formats.md.
 #[test]
 fn the_padded_format_is_the_documented_one() {
     let text =

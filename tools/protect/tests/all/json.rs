@@ -152,7 +152,7 @@ fn an_encrypted_field_opens_only_with_its_key_topic_and_path() {
     assert_eq!(open(TOPIC, "fs1. is no JSON", &keys()), Ok(None));
 }
 
-/// Python's `hmac` and `cryptography` have made this text by the description in docs/field-rules.md.
+/// Python's `hmac` and `cryptography` have made this text by the description in docs/formats.md.
 #[test]
 fn the_format_of_encrypted_text_is_the_documented_one() {
     let value = br#"{"a":{"b":"fs1.0000002a.AAECAwQFBgcICQoLDA0ODwABAgMEBQYHCAkKCwY8WIctKdBV7-Vvz3vb0dGdqmqSODg"}}"#;

@@ -220,7 +220,7 @@ def test_empty_pods_join_and_never_found_a_second_quorum(release):
         assert release.kubelet.passes(release.pod(empty), "livenessProbe")
         assert release.inside(empty, "ls /var/lib/kafka/data") == ""
 
-    # The procedure of docs/kubernetes.md.
+    # The procedure of docs/repair-metadata.md.
     release.apply("maintenance=true")
     release.delete(0, 1, 2)
     config, data = "-c /run/flowstone/server.properties", "cd /var/lib/kafka/data"

@@ -1,4 +1,4 @@
-"""A cluster grows and is repaired with Kafka's tools. python/test_repair.py runs the commands of docs/repair.md."""
+"""A cluster grows and is repaired with Kafka's tools. python/test_repair.py runs the commands of docs/repair*.md."""
 
 import json
 import shutil

@@ -99,7 +99,7 @@ def test_librdkafka_sends_offsets_after_the_coordinator_of_its_group_is_killed(c
 @pytest.mark.whole
 @pytest.mark.jvm
 def test_an_idle_timeout_ends_librdkafkas_hang_if_kafka_coordinates_the_transaction(cluster):
-    """The remedy of docs/transactions.md. Kafka does not close the connection of a producer that waits for a lost group coordinator."""
+    """The remedy of docs/clients.md. Kafka does not close the connection of a producer that waits for a lost group coordinator."""
     kafka, lost = cluster.brokers[:2]
     kafka.change_to(kafka=True)
     cluster.wait_until_whole()

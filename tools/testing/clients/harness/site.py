@@ -1,4 +1,4 @@
-"""Flowstone nodes with dynamic voters, set up and repaired by the commands of docs/cluster.md and docs/repair.md."""
+"""Flowstone nodes with dynamic voters, set up and repaired by the commands of docs/cluster.md and docs/repair*.md."""
 
 import json
 import shutil

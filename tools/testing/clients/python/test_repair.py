@@ -1,4 +1,4 @@
-"""Each procedure of docs/repair.md, as it is printed."""
+"""Each procedure of docs/repair.md and docs/repair-metadata.md, as it is printed."""
 
 import itertools
 import json
@@ -16,7 +16,7 @@ from harness.until import HANG_MS, until
 
 pytestmark = pytest.mark.skipif(chosen() is Kafka, reason="the procedures are Flowstone's")
 
-PAGE = procedures("repair.md")
+PAGE = procedures("repair.md") | procedures("repair-metadata.md")
 THREE_AND_THREE = ["controller"] * 3 + ["broker"] * 3
 SETTINGS = {"offsets.topic.num.partitions": "2", "offsets.topic.replication.factor": "2", "broker.session.timeout.ms": "3000"}
 
@@ -97,6 +97,17 @@ def recover_metadata(site: Site, *, new_disks: list[Host]) -> str:
     return operator.run(recover)
 
 
+def restore_metadata() -> tuple[list[str], list[str]]:
+    """The two blocks of commands of a recovery, with `restore` in place of `recover`."""
+    inspect, (_, *start_nodes) = PAGE["The quorum is lost"]
+    return inspect, PAGE["Restore"][0] + start_nodes
+
+
+def add_node() -> list[str]:
+    """The commands of cluster.md, to which the pages link."""
+    return [f"{line.removeprefix('sudo ')} # on each new disk" for line in procedures("cluster.md")["Add a broker"][0]]
+
+
 def add_controller_1() -> list[str]:
     """The commands of install.md, to which the page links, for a dedicated controller without security."""
     ((format_disk, start_node, add_voter),) = procedures("install.md")["Add a controller"]
@@ -126,7 +137,7 @@ def test_a_backup_is_restored_after_all_metadata_is_lost(start: Start) -> None:
     site.hosts[4] = site.brokers[0]  # `b4` on the page
     operator = Operator(site, each_node=site.brokers, each_new_disk=[])
     cluster.create("moves", 1)
-    (back_up,) = PAGE["Back up"]
+    (back_up,) = PAGE["Back up and restore the metadata"]
     operator.run(back_up)
     backup = site.folder / "metadata.backup"
     assert stat.S_IMODE(backup.stat().st_mode) == 0o600
@@ -142,7 +153,7 @@ def test_a_backup_is_restored_after_all_metadata_is_lost(start: Start) -> None:
         host.kill()
         shutil.rmtree(host.data / METADATA)
 
-    inspect, restore = PAGE["Restore"]
+    inspect, restore = restore_metadata()
     operator.run(inspect)
     operator.copy_to_controllers(backup)
     states = [str(first.folder / f"node-{number}.state") for number in (1, 2, 3)]
@@ -172,10 +183,10 @@ def test_a_restore_undoes_a_mistake_and_keeps_newer_topics(start: Start) -> None
     flowstone("quotas set --user alice producer_byte_rate=1000000")
     for host in cluster.site.controllers:
         Command(host.bootstrap)(f"metadata backup {host.folder}/own.backup")
-    operator.run(PAGE["Back up"][0])
+    operator.run(PAGE["Back up and restore the metadata"][0])
     flowstone("quotas delete --user alice producer_byte_rate")
     cluster.create("late", 3, "--config retention.ms=86400000")
-    inspect, restore = PAGE["Restore"]
+    inspect, restore = restore_metadata()
     operator.run(inspect)
     operator.copy_to_controllers(cluster.site.folder / "metadata.backup")
     assert "created after the backup" in operator.run(restore)
@@ -318,13 +329,13 @@ def test_a_broker_that_lost_its_replica_after_the_backup_does_not_lead(start: St
     present = [*site.controllers, hosts[4], hosts[5]]
     operator = Operator(site, each_node=present, each_new_disk=[])
     flowstone("partitions move orders --partition 0 --replicas 6 --wait --yes")
-    operator.run(PAGE["Back up"][0])
+    operator.run(PAGE["Back up and restore the metadata"][0])
     flowstone("partitions move orders --partition 0 --replicas 4 --wait --yes")
     until(lambda: not (hosts[6].data / "orders-0").exists())
     site.close()
     for host in present:
         shutil.rmtree(host.data / METADATA)
-    inspect, (restore, start_nodes, _) = PAGE["Restore"]
+    inspect, (restore, start_nodes, _) = restore_metadata()
     operator.run(inspect)
     operator.copy_to_controllers(site.folder / "metadata.backup")
     plan = operator.run([restore.replace(" restore ", " restore --without 6 "), start_nodes])
@@ -344,9 +355,7 @@ def test_one_controller_is_lost(start: Start, *, static: bool) -> None:
     cluster = start(THREE_AND_THREE, static=static)
     cluster.hosts[1].lose_disk()
     cluster.create("meanwhile", 2)
-    (lines,) = PAGE["With static voters"] if static else PAGE["One controller is lost"]
-    if not static:
-        lines = [*lines, *add_controller_1()]
+    lines = ["flowstone -b b4:9092 cluster quorum", *add_node()] if static else PAGE["One controller is lost"][0] + add_controller_1()
     Operator(cluster.site, each_new_disk=[cluster.hosts[1]]).run(lines)
     cluster.assert_whole()
     cluster.hosts[2].kill()
@@ -395,7 +404,7 @@ def test_the_only_in_sync_replica_is_lost(start: Start) -> None:
 def test_a_broker_is_lost_permanently(start: Start) -> None:
     cluster = start([*THREE_AND_THREE, "broker", "broker"])
     cluster.hosts[6].lose_disk()
-    Operator(cluster.site, each_new_disk=[cluster.hosts[8]]).run(PAGE["A broker is lost permanently"][0])
+    Operator(cluster.site, each_new_disk=[cluster.hosts[8]]).run(add_node() + PAGE["A broker is lost permanently"][0])
     cluster.assert_whole()
     assert sorted(cluster.replicas("orders")) == [4, 5, 8]
     assert len(cluster.flowstone("cluster brokers")) == 3
@@ -433,7 +442,7 @@ def test_a_damaged_replica_is_copied_again(start: Start) -> None:
     host = cluster.hosts[6]
     assert host.stop() == 0
     segment, whole = damage_partition(host, "orders-0")
-    Operator(cluster.site, the_damaged_node=[host]).run(PAGE["Damaged files"][0])
+    Operator(cluster.site, the_damaged_node=[host]).run(PAGE["If the broker cannot repair it"][0])
     cluster.assert_whole()
     assert host.stop() == 0
     assert segment.read_bytes().startswith(whole)
@@ -490,7 +499,7 @@ def test_an_intact_replica_is_elected_before_the_only_eligible_one_is_cut(start:
     damage_segment(host, "orders-0")
     site.start(site.brokers[:2])
     until(lambda: sum(not row["fenced"] for row in cluster.flowstone("cluster brokers")) == 2)
-    Operator(site, the_damaged_node=[host]).run(PAGE["A partition stays offline"][0] + PAGE["Damaged files"][0])
+    Operator(site, the_damaged_node=[host]).run(PAGE["A partition stays offline"][0] + PAGE["If the broker cannot repair it"][0])
     cluster.assert_whole()
 
 

@@ -1,4 +1,4 @@
-"""A site loses all its disks, while its backup and its mirror run. The procedure is that of docs/backup.md."""
+"""A site loses all its disks, while its backup and its mirror run. The procedure is that of docs/total-loss.md."""
 
 import json
 import os
@@ -147,7 +147,7 @@ class Procedure:
         plant.site.hosts[4] = host
         monkeypatch.setenv("CONTROLLERS", plant.site.initial)
         self.run = Operator(plant.site, each_node=[host], each_other_node=[], one_broker=[host]).run
-        blocks = [[line.replace("/mnt/backup", str(plant.backup)) for line in block] for block in procedures("backup.md")["Recover from a total loss"]]
+        blocks = [[line.replace("/mnt/backup", str(plant.backup)) for line in block] for block in procedures("total-loss.md")["Recover from a total loss"]]
         self.promote, self.create, self.attach, self.copy_back, self.restore, self.fail_back = blocks
 
     def recover(self, mirror: Mirror) -> str:

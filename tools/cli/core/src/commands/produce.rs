@@ -39,7 +39,12 @@ UTF-8 are copied unchanged, in fields such as value_base64. Aborted records are 
 open transaction ends its partition.
 
 With --encode, each value is JSON as `consume --decode` prints it, and `null` is a tombstone. Keys
-are encoded too if their subject exists.
+are encoded too if their subject exists. A value that fits two records of an Avro union is refused,
+unless value_type, --message or {\"@NAME\":...} names one.
+
+Java's tools print Avro's own JSON encoding, which has other texts for bytes and decimals. Such lines
+need --avro-json. Without it, a branch such as {\"string\":\"a\"} or a decimal such as \"09\" is refused
+if it is another valid value in Avro's encoding.
 
 Lines may end as on Unix or Windows. Empty lines are skipped with -K, -f json and --encode. The
 command stops at the first line that it cannot read. The lines before it are stored. With --acks

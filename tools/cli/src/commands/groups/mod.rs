@@ -31,7 +31,15 @@ Examples:
   flowstone groups list '^billing-'
   flowstone groups list --json | jq -r '.[] | select(.behind).group'
 
-A figure such as >=19 is a lower bound. The exit status is 3 or 4 if a coordinator does not answer, because groups are missing then.";
+A subscribed partition without a commit counts from its log start offset. That is too high for a consumer that began at
+the end. A share group's lag is its unfinished records, and its finished records count as its oldest ones.
+From Apache Kafka, the lag in seconds needs a fetch, and so Read on the topic.
+
+A figure such as >=19 is a lower bound, and - is unknown. In JSON, lag_is_exact and lag_seconds_is_exact are then false.
+The seconds are a lower bound if the record is in tiered storage, if more than 5,000 partitions lag, or if the reads
+take a quarter of --timeout. Topics that you may not describe are left out, and make a classic group's lag a lower bound.
+
+The exit status is 3 or 4 if a coordinator does not answer, because groups are missing then.";
 const DESCRIBE_EXAMPLES: &str = "\
 Examples:
   flowstone groups describe billing             committed offsets and lag of each partition

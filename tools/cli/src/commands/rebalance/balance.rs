@@ -24,7 +24,11 @@ Examples:
 
 Balances bytes on disk, then traffic, then the number of replicas. Replicas of a partition go to different racks.
 It then balances the traffic and the number of leaders, which moves no data.
-Cordoned and drained brokers are left out. After an interruption, repeat the command.";
+Cordoned and drained brokers are left out. After an interruption, repeat the command.
+
+Unequal racks or large partitions can keep a broker outside --tolerance. The traffic of a broker's leaders may always be
+100 kB/s from its even share. A plan may use at most 90 % of a broker's free disk space.
+The principal needs Describe, DescribeConfigs and AlterConfigs on the cluster and the topics, and Alter on the cluster.";
 
 /// A difference in traffic below this rate is not worth a move.
 const TRAFFIC_SLACK: u64 = 1_000_000;

@@ -41,7 +41,13 @@ Examples:
 
 For each node: waits for `cluster health` and `cluster can-stop`, runs the command, waits until a new process is in sync,
 and gives it its leaderships back. Brokers come first, and the active controller last. The first failure ends the roll.
-Each step prints the --nodes that continues from there. A second roll waits for the first.";
+Each step prints the --nodes that continues from there. Controllers that are not voters are not restarted.
+A command that has not restarted its node within --wait gets SIGTERM.
+
+A second roll waits for the lease of the first, which expires 20 s after that roll is killed. `quotas list` shows the
+lease as the client id flowstone-roll-HOST-PID-ID.
+The principal needs Describe, DescribeConfigs, Alter and AlterConfigs on the cluster, and Describe and DescribeConfigs
+on all topics.";
 
 /// The first pause between two looks at the cluster. It grows with the wait.
 const PAUSE_MIN: Duration = Duration::from_millis(50);

@@ -70,7 +70,7 @@ func join(words []string) {
 	if len(words) > 4 {
 		options = append(options, kgo.InstanceID(words[4]))
 	}
-	// Each member has its own quota. A shared one throttles a share fetch for longer than franz-go waits (docs/apis.md).
+	// Each member has its own quota. A shared one throttles a share fetch for longer than franz-go waits (docs/clients.md).
 	member := client(append(options, kgo.ConsumeTopics(topic), kgo.ClientID(topic+"-"+name))...)
 	clients.Store(name, member)
 	for fetches := member.PollFetches(ctx); !fetches.IsClientClosed(); fetches = member.PollFetches(ctx) {
@@ -84,7 +84,7 @@ func join(words []string) {
 }
 
 // franz-go reports these and joins again: a connection that ends before its first response, a join that waits while its group
-// changes the protocol, the successor of a static member (docs/apis.md), and a SyncGroup to a new coordinator. A generation is
+// changes the protocol, the successor of a static member (docs/clients.md), and a SyncGroup to a new coordinator. A generation is
 // stored only with its assignment, so a coordinator that takes over after the JoinGroup does not know that generation.
 func happensWithKafka(err error) bool {
 	_, isCut := errors.AsType[*kgo.ErrFirstReadEOF](err)

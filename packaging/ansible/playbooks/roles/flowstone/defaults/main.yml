@@ -1,18 +1,18 @@
 ---
 # The variables of the inventory. Relative paths begin at the inventory's directory.
 
-# A cluster that `install` has not founded is adopted: its nodes keep their files, which tell their ids, roles, names and directories.
+# In a migrated or hand-made cluster, the nodes keep their files, which tell their ids, roles, names and directories.
 
-# Required for each host, unless it has an adopted node: its node.id.
+# Required for each host, unless it has a migrated or hand-made node: its node.id.
 flowstone_node_id:
-# Required: a deb or an rpm on this computer. Or a name in the hosts' repositories: flowstone, flowstone-fips, flowstone=0.5.0-1.
+# Required: a deb or an rpm on this computer. Or a name in the hosts' repositories: flowstone, flowstone-fips, flowstone=0.6.0-1.
 flowstone_package:
-# The directory on this computer for the CA, the passwords and the recovery keys. Each cluster needs its own, unless it is adopted.
+# The directory on this computer for the CA, the passwords and the recovery keys. Each cluster needs its own, unless it is migrated or hand-made.
 flowstone_secrets_dir:
 
 # The name or the IPv4 address by which clients and other nodes reach the host.
 flowstone_host: "{{ inventory_hostname }}"
-# [broker], [controller] or both. A new node of an adopted cluster is a broker by default.
+# [broker], [controller] or both. A new node of a migrated or hand-made cluster is a broker by default.
 flowstone_roles: [broker, controller]
 flowstone_rack:
 # More listeners of a broker, such as [{name: REPLICATION, port: 9094, host: 10.0.1.1}]. The protocol is SASL_SSL, unless `protocol` names another.

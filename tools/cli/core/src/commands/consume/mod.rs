@@ -39,7 +39,19 @@ Examples:
   flowstone consume orders -f json | jq .value
   flowstone consume orders -K ' = '                 key = value
   flowstone consume orders --decode --schema-registry http://registry:8081
-  flowstone consume orders --decrypt mirror.keys    with the fields that a mirror has encrypted";
+  flowstone consume orders --decrypt mirror.keys    with the fields that a mirror has encrypted
+
+The JSON of --decode, which the console shows too:
+  - In Avro, bytes are base64, and decimals, dates and times are strings. A union has no type wrapper. Its branch is
+    named only if `produce --encode` could take the value for another branch, as in {\"@long\":1}. A value that fits two
+    records of its union is not named.
+  - Protobuf has its standard JSON mapping, with the field names of the .proto file. Groups are not supported. If a
+    message has a map field, its nested types are decoded only if the registry supports format=serialized.
+  - If a schema defines several record or message types, -f json names the type in key_type and value_type.
+  - A key with an unknown schema is shown as bytes. The console also shows a value without a schema id as bytes.
+  - null is a record without a value. A value that has a schema and is null is {\"@null\":null}.
+  - A value that cannot be decoded, or has more than 128 nesting levels, is {\"error\":\"...\",\"hex\":\"...\"}.
+If the registry still fails after three retries, the exit status is 1. With --group, the command stops before the record.";
 
 /// Print records.
 #[derive(Args, Clone, Debug)]

@@ -134,7 +134,7 @@ def of_members(cluster: Cluster, member: Member) -> Iterator[str]:
                 yield f"If the fenced broker {node} is retired, run `flowstone cluster decommission {node}`."
     lost = [it for it in cluster.controllers if it.name in member.wanted.lost]
     if lost and 2 * len(lost) >= len(cluster.controllers):
-        yield "The quorum is lost with these controllers. Recover the metadata first, as repair.md in the manual describes."
+        yield "The quorum is lost with these controllers. Recover the metadata first, as repair-metadata.md in the manual describes."
 
 
 def of_passwords(cluster: Cluster, member: Member) -> Iterator[str]:
