@@ -46,7 +46,9 @@ sync.topic.acls.enabled = false
 """
 MIRROR_FILE = "/etc/flowstone/mirror.properties"
 NEW_INFO = "dpkg -x flowstone.deb new; sudo new/usr/bin/flowstone info -c /etc/flowstone/server.properties"
-FILES = "cat /etc/flowstone/*"
+# dpkg puts the package's changed example beside the node's own file, and `configure` begins its record of the inventory's users.
+NEW_FILES = ["granted.json", "server.properties.dpkg-dist"]
+FILES = f"cd /etc/flowstone; grep -r '' {' '.join(f'--exclude={it}' for it in NEW_FILES)} *"
 # systemd's restart would hide them.
 CRASHES = "journalctl -u flowstone -u flowstone-mirror | grep 'Failed with result' || true"
 
@@ -202,7 +204,10 @@ def test_a_cluster_of_the_last_release_is_upgraded_under_load_and_one_node_goes_
         fleet.play("upgrade")
         assert fleet.each(program_of("flowstone")) == 3 * [new_node]
         assert fleet.each(FILES) == files
-        assert fleet.play("upgrade") == fleet.play("configure") == set()
+        assert fleet.play("upgrade") == set()
+        assert fleet.play("configure") == {"Record the users and the ACLs"}
+        assert fleet.play("configure") == set()
+        fleet.each(f"cd /etc/flowstone; ls {' '.join(NEW_FILES)}")
 
         features.wait_for_commits(TARGET)
         assert fleet.run(program_of("flowstone-mirror")) == old_mirror
