@@ -26,7 +26,7 @@ cargo:
 
 build: cargo ## Builds flowstoned and flowstone, optimised, into the build directory.
 	@$(SETUP) base
-	@echo "Compiling flowstoned and flowstone, optimised. The first build takes about 9 minutes on two cores."
+	@echo "Compiling flowstoned and flowstone, optimised. The first build takes about 12 minutes on two cores."
 	$(VERSIONED) cargo build --release --locked -p flowstone-broker -p flowstone-cli
 
 # The Dockerfile calls this with IMAGE_ROOT, and gets the image's files in that directory.

@@ -33,7 +33,7 @@ class Operator:
 
     def __init__(self, site: Site, **places: list[Host]) -> None:
         self.site = site
-        running = [host for host in site.hosts.values() if host.data.exists() or host in places.get("each_new_disk", [])]
+        running = [host for host in site.hosts.values() if host.data.exists() or host in places.get("each_node_with_a_new_disk", [])]
         self.places = {"each_node": running, "each_controller": site.controllers} | places
 
     def run(self, lines: list[str]) -> str:

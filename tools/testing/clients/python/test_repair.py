@@ -90,7 +90,7 @@ def start(run_folder: Path, name: str) -> Iterator[Start]:
 
 def recover_metadata(site: Site, *, new_disks: list[Host]) -> str:
     """What `recover` and the commands after it print."""
-    operator = Operator(site, each_new_disk=new_disks)
+    operator = Operator(site, each_node_with_a_new_disk=new_disks)
     inspect, recover = PAGE["The quorum is lost"]
     operator.run(inspect)
     operator.copy_to_controllers()
@@ -105,7 +105,7 @@ def restore_metadata() -> tuple[list[str], list[str]]:
 
 def add_node() -> list[str]:
     """The commands of cluster.md, to which the pages link."""
-    return [f"{line.removeprefix('sudo ')} # on each new disk" for line in procedures("cluster.md")["Add a broker"][0]]
+    return [f"{line.removeprefix('sudo ')} # on each node with a new disk" for line in procedures("cluster.md")["Add a broker"][0]]
 
 
 def add_controller_1() -> list[str]:
@@ -113,7 +113,7 @@ def add_controller_1() -> list[str]:
     ((format_disk, start_node, add_voter),) = procedures("install.md")["Add a controller"]
     format_disk = format_disk.replace("$(sudo cat /etc/flowstone/cluster-id)", "$CLUSTER").replace("/etc/flowstone/", "")
     add_voter = add_voter.replace("quorum add 2", "-b b4:9092 quorum add 1").replace("n2.example.com", "c1")
-    lines = [f"{format_disk} # on each new disk", f"{start_node} # on each new disk", add_voter]
+    lines = [f"{format_disk} # on each node with a new disk", f"{start_node} # on each node with a new disk", add_voter]
     return [line.removeprefix("sudo ") for line in lines]
 
 
@@ -135,7 +135,7 @@ def test_a_backup_is_restored_after_all_metadata_is_lost(start: Start) -> None:
     cluster = start(["broker,controller", "broker", "broker"], settings={"broker.session.timeout.ms": str(HANG_MS)})
     site, flowstone = cluster.site, cluster.flowstone
     site.hosts[4] = site.brokers[0]  # `b4` on the page
-    operator = Operator(site, each_node=site.brokers, each_new_disk=[])
+    operator = Operator(site, each_node=site.brokers, each_node_with_a_new_disk=[])
     cluster.create("moves", 1)
     (back_up,) = PAGE["Back up and restore the metadata"]
     operator.run(back_up)
@@ -179,7 +179,7 @@ def test_a_backup_is_restored_after_all_metadata_is_lost(start: Start) -> None:
 @pytest.mark.whole
 def test_a_restore_undoes_a_mistake_and_keeps_newer_topics(start: Start) -> None:
     cluster = start(THREE_AND_THREE)
-    flowstone, operator = cluster.flowstone, Operator(cluster.site, each_new_disk=[])
+    flowstone, operator = cluster.flowstone, Operator(cluster.site, each_node_with_a_new_disk=[])
     flowstone("quotas set --user alice producer_byte_rate=1000000")
     for host in cluster.site.controllers:
         Command(host.bootstrap)(f"metadata backup {host.folder}/own.backup")
@@ -245,7 +245,7 @@ def test_the_last_voter_keeps_the_metadata_from_two_empty_ones(start: Start) -> 
     for host in empty:
         shutil.move(host.data / METADATA, host.folder / "empty-cluster")
     site.hosts[4] = intact  # `b4` on the page
-    operator, (inspect, recover) = Operator(site, each_node=site.brokers, each_new_disk=[]), PAGE["The quorum is lost"]
+    operator, (inspect, recover) = Operator(site, each_node=site.brokers, each_node_with_a_new_disk=[]), PAGE["The quorum is lost"]
     operator.run(inspect)
     operator.copy_to_controllers()
     operator.run(recover)
@@ -284,7 +284,7 @@ def test_the_metadata_is_recovered_after_brokers_took_the_snapshot_of_newly_form
     for host in (*site.brokers[:replaced], *site.controllers):
         assert host.stop() == 0
     is_all_lost = replaced == len(site.brokers)
-    operator, (inspect, recover) = Operator(site, each_new_disk=[]), PAGE["The quorum is lost"]
+    operator, (inspect, recover) = Operator(site, each_node_with_a_new_disk=[]), PAGE["The quorum is lost"]
     operator.run(inspect)
     operator.copy_to_controllers()
     assert ("brokers 4,5,6." if is_all_lost else "nodes 1,2,3,4 ") in operator.start(recover[0], site.controllers[0].folder).stderr
@@ -304,7 +304,7 @@ def test_a_repaired_partition_waits_for_a_lost_broker(start: Start) -> None:
     assert Command(hosts[5].bootstrap, "--timeout", "60s").run("produce orders", "not on broker 4\n").returncode == 0
     cluster.records["orders"].append("not on broker 4")
     site.close()
-    operator = Operator(site, each_node=[*site.controllers, hosts[4]], each_new_disk=[])
+    operator = Operator(site, each_node=[*site.controllers, hosts[4]], each_node_with_a_new_disk=[])
     inspect, (recover, start_nodes, _) = PAGE["The quorum is lost"]
     operator.run(inspect)
     operator.copy_to_controllers()
@@ -327,7 +327,7 @@ def test_a_broker_that_lost_its_replica_after_the_backup_does_not_lead(start: St
     if not elr:
         flowstone("features downgrade eligible.leader.replicas.version=0 --yes")
     present = [*site.controllers, hosts[4], hosts[5]]
-    operator = Operator(site, each_node=present, each_new_disk=[])
+    operator = Operator(site, each_node=present, each_node_with_a_new_disk=[])
     flowstone("partitions move orders --partition 0 --replicas 6 --wait --yes")
     operator.run(PAGE["Back up and restore the metadata"][0])
     flowstone("partitions move orders --partition 0 --replicas 4 --wait --yes")
@@ -356,7 +356,7 @@ def test_one_controller_is_lost(start: Start, *, static: bool) -> None:
     cluster.hosts[1].lose_disk()
     cluster.create("meanwhile", 2)
     lines = ["flowstone -b b4:9092 cluster quorum", *add_node()] if static else PAGE["One controller is lost"][0] + add_controller_1()
-    Operator(cluster.site, each_new_disk=[cluster.hosts[1]]).run(lines)
+    Operator(cluster.site, each_node_with_a_new_disk=[cluster.hosts[1]]).run(lines)
     cluster.assert_whole()
     cluster.hosts[2].kill()
     cluster.create("needs-controller-1", 2)
@@ -382,7 +382,7 @@ def test_the_disk_of_a_broker_is_lost(start: Start) -> None:
     cluster = start(THREE_AND_THREE)
     cluster.hosts[6].lose_disk()
     cluster.produce("orders")
-    Operator(cluster.site, each_new_disk=[cluster.hosts[6]]).run(PAGE["A broker's disk is lost"][0])
+    Operator(cluster.site, each_node_with_a_new_disk=[cluster.hosts[6]]).run(PAGE["A broker's disk is lost"][0])
     cluster.assert_whole()
 
 
@@ -404,7 +404,7 @@ def test_the_only_in_sync_replica_is_lost(start: Start) -> None:
 def test_a_broker_is_lost_permanently(start: Start) -> None:
     cluster = start([*THREE_AND_THREE, "broker", "broker"])
     cluster.hosts[6].lose_disk()
-    Operator(cluster.site, each_new_disk=[cluster.hosts[8]]).run(add_node() + PAGE["A broker is lost permanently"][0])
+    Operator(cluster.site, each_node_with_a_new_disk=[cluster.hosts[8]]).run(add_node() + PAGE["A broker is lost permanently"][0])
     cluster.assert_whole()
     assert sorted(cluster.replicas("orders")) == [4, 5, 8]
     assert len(cluster.flowstone("cluster brokers")) == 3
@@ -464,7 +464,7 @@ def test_a_replica_that_is_cut_takes_no_record_from_the_others(start: Start, *, 
     damage_segment(host, "orders-0")
     (host.data / "orders-0" / "flowstone-cut-allowed").touch()
     if repairs_metadata:
-        operator, (inspect, recover) = Operator(site, each_new_disk=[]), PAGE["The quorum is lost"]
+        operator, (inspect, recover) = Operator(site, each_node_with_a_new_disk=[]), PAGE["The quorum is lost"]
         operator.run(inspect)
         operator.copy_to_controllers()
         operator.run(recover[:1])
@@ -559,7 +559,7 @@ def test_recover_runs_on_a_broker_whose_metadata_log_is_damaged(start: Start) ->
     damage_metadata(host)
     for controller in site.controllers[:2]:
         controller.lose_disk()
-    operator = Operator(site, each_new_disk=site.controllers[:2], each_controller=[*site.controllers, host])
+    operator = Operator(site, each_node_with_a_new_disk=site.controllers[:2], each_controller=[*site.controllers, host])
     inspect, recover = PAGE["The quorum is lost"]
     operator.run(inspect)
     operator.copy_to_controllers()
