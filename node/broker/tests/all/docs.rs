@@ -5,6 +5,7 @@ use flowstone_config::{Config, File, Outside, reference, server_key};
 use flowstone_wire::{compatibility_table, permissions_table};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 const APIS: (&str, &str) = ("<!-- apis -->\n", "<!-- /apis -->");
 const PERMISSIONS: (&str, &str) = ("<!-- permissions -->\n", "<!-- /permissions -->");
@@ -27,6 +28,9 @@ fn cut<'a>(text: &'a str, (begin, end): (&str, &str)) -> [&'a str; 3] {
 
 /// Checks the table between the marks of a page, or writes it with `UPDATE_DOCS=1`.
 fn check_table(name: &str, marks: (&str, &str), table: &str) {
+    // Several tests may rewrite the same page.
+    static PAGES: Mutex<()> = Mutex::new(());
+    let _locked = PAGES.lock().unwrap_or_else(PoisonError::into_inner);
     let path = page(name);
     let text = std::fs::read_to_string(&path).unwrap();
     let [before, block, after] = cut(&text, marks);
