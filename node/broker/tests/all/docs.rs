@@ -136,7 +136,18 @@ fn the_steps_to_tls_are_taken() {
 #[test]
 fn settings_in_the_text_are_taken() {
     let mut settings = Vec::new();
-    for name in ["servers.md", "memory.md", "metrics.md", "configuration.md", "guarantees.md"] {
+    let pages = [
+        "install.md",
+        "servers.md",
+        "configuration.md",
+        "guarantees.md",
+        "administration.md",
+        "memory.md",
+        "metrics.md",
+        "troubleshooting.md",
+        "repair.md",
+    ];
+    for name in pages {
         let text = std::fs::read_to_string(page(name)).unwrap();
         let code = text.split('`').skip(1).step_by(2).filter_map(|code| code.split_once('='));
         let ours = code.filter(|(key, _)| server_key(key).is_some());
